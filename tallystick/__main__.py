@@ -1,4 +1,6 @@
-"""The one command `tallystick`: the wallet's commands, and the node's where the node is installed."""
+"""Entry point of the `tallystick` command: the wallet commands, plus the node commands if the node
+package is installed.
+"""
 
 import signal
 import threading
@@ -8,7 +10,8 @@ _LISTENS = (
     and threading.current_thread() is threading.main_thread()
 )
 if _LISTENS:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # during the imports, Ctrl-C just ends the process
+    # during the imports, Ctrl-C exits without a traceback
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 import sys
 from typing import Annotated
@@ -24,6 +27,7 @@ from tallystick.wallet.cli import (
     mount,
     protocol_upgrade,
 )
+from tallystick.wallet.cli.help_sections import SectionedHelp
 from tallystick.wallet.cli.interrupts import one_command
 
 if _LISTENS:
@@ -31,11 +35,12 @@ if _LISTENS:
 
 app = typer.Typer(
     name="tallystick",
+    cls=SectionedHelp,
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    help="Settlement between banks whose every outcome is verifiable offline.",
+    help="Settle payments between banks, with outcomes that can be verified offline.",
 )
 
 
@@ -62,7 +67,9 @@ def _root(
 
 
 def _mount_node() -> None:
-    """The node's commands. A wallet-only installation lacks the node; anything else that is missing is an error."""
+    """Register the node commands. Skip them in a wallet-only installation, but raise if any other
+    module is missing.
+    """
     try:
         from tallystick.cli import (
             books_app,
@@ -92,7 +99,9 @@ def _mount_node() -> None:
     except ModuleNotFoundError as error:
         if error.name not in ("tallystick.node", "tallystick.cli"):
             raise
-        network = typer.Typer(no_args_is_help=True, help="The network's level.")
+        network = typer.Typer(
+            no_args_is_help=True, help="Show and upgrade the network's protocol level."
+        )
         network.add_typer(protocol_upgrade.app, name="level")
         app.add_typer(network, name="network")
         return
@@ -125,7 +134,7 @@ def _mount_node() -> None:
 
 
 def main() -> None:
-    """Console script."""
+    """Run the `tallystick` console script."""
     one_command()
     try:
         mount(app)

@@ -45,7 +45,7 @@ def test_nobody_pays_alone_from_an_account_of_several(network: LocalNetwork, tmp
     creditor = said(network, "account", "show", *bank)["account"]
     pay = ("pay", creditor, "8.50", "USD", *bank, "--account", company)
     assert said(network, *pay, "--approvals", str(request))["threshold"] == 2
-    assert "exists already" in _failed(network, *pay, "--approvals", str(request))
+    assert "already exists" in _failed(network, *pay, "--approvals", str(request))
 
     mine = ("--password-file", str(password), "--keystore")
     shown = run(network, "approval", "sign", str(request), *mine, str(tmp_path / "ben.json"))

@@ -74,12 +74,12 @@ def test_who_is_paid_by_name_is_who_was_seen(net: RunningNetwork, folder: Path) 
     assert [(row["payee"], row["payee_name"]) for row in seen["lines"]] == [(shop, "Eva Lind")]  # type: ignore[attr-defined]
     paying = ("pay", "--file", "list.csv", *clerk)
     unseen = run(*paying)
-    assert (unseen.exit_code, "nobody has seen whom that pays" in unseen.stderr) == (2, True)
+    assert (unseen.exit_code, "they have not been confirmed" in unseen.stderr) == (2, True)
     taken = run("payees", "add", "Eva Lind", other, *clerk)
     assert (taken.exit_code, shop in taken.stderr) == (2, True)
     assert run("payees", "add", "Eva Lind", other, "--replace", *clerk).exit_code == 0
     late = run(*paying, "--payees", str(seen["payees_code"]))
-    assert (late.exit_code, "not the payees that were seen" in late.stderr) == (2, True)
+    assert (late.exit_code, "does not match these payees" in late.stderr) == (2, True)
     assert not Path("list.csv.journal").exists(), "nothing was signed"
     code = str(looked_at("list.csv")["payees_code"])
     assert run(*paying, "--payees", code).exit_code == 0
@@ -107,7 +107,7 @@ def test_a_name_that_is_unknown_or_of_two_stops_the_file_at_its_cell(
     assert [each[:2] for each in said] == [(2, "creditor"), (3, "creditor"), (4, "creditor")]
     assert "DE89370400440532013000" in said[0][2]
     assert "FR1420041010050500013M02606" in said[0][2]
-    assert "nor a payee of your bank's directory" in said[1][2]
+    assert "nor a payee in your bank's directory" in said[1][2]
     assert "check digits are wrong" in said[2][2]
 
 

@@ -1,20 +1,23 @@
-"""The wallet's half of the `tallystick` command: keys, pay, issue, account, receipt, status.
+"""The wallet commands of the `tallystick` CLI, such as `keys`, `pay`, `issue`, `account`, `receipt`
+and `status`.
 
-Exit codes, the same for every command:
+All commands use the same exit codes:
 
-    0  done: settled, verified, shown
-    1  a definite no: rejected or expired on the ledger, or evidence that does not verify
-    2  the command line or a file is wrong; nothing was sent
-    3  not final: an interim receipt, received or accepted only, or not known (ask again, never pay again under another id)
-    4  refused before ordering: nothing was accepted, there is no receipt
-    5  no node could be reached; nothing was handed over
-    6  a node gave evidence that does not verify, or speaks for another network
+    0  success: settled, verified or displayed
+    1  definite failure: rejected or expired on the ledger, or a proof failed verification
+    2  invalid command line or file; nothing was sent
+    3  not final: held, received, accepted or unknown (query again; never retry with a new id)
+    4  not accepted: refused before ordering, so there is no receipt
+    5  no node was reachable; nothing was sent
+    6  a node returned an invalid proof or belongs to another network
   130  interrupted before anything was sent
 
-Once something was handed over to a node, the code is that of its outcome, or 3, whatever happens to the command itself: a full disk, a
-reader that has gone, Ctrl-C, a fault of ours. What could not be printed or written is a warning then.
+Once a transaction has been sent to a node, the exit code is that of its outcome, or 3, even if the
+command then fails because of a full disk, a closed pipe, Ctrl-C or a bug. Output that cannot be
+printed or written is then reported as a warning.
 
-With --json, standard output holds one JSON document and nothing else; errors are {"error": {code, sentence, hint}}.
+With --json, standard output contains exactly one JSON document. Errors have the form {"error":
+{code, sentence, hint}}.
 """
 
 import typer
@@ -41,7 +44,7 @@ from tallystick.wallet.cli import (
 
 
 def mount(app: typer.Typer) -> None:
-    """Add the wallet's commands to the one command."""
+    """Register the wallet commands on `app`."""
     app.add_typer(keys.app, name="keys")
     app.add_typer(accounts.app, name="account")
     app.add_typer(approvals.app, name="approval")

@@ -1,4 +1,6 @@
-"""`tallystick account` and `tallystick issue`: open and read accounts, replace their keys, create money."""
+"""The `tallystick account` and `tallystick issue` commands: open and inspect accounts, replace
+their keys, and issue assets.
+"""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
@@ -24,17 +26,20 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.reads.node_reader import Balance
 
-app = typer.Typer(no_args_is_help=True, help="Accounts on the ledger.")
+app = typer.Typer(no_args_is_help=True, help="Open, inspect and manage ledger accounts.")
 
 Which = Annotated[
-    str, typer.Argument(metavar="[ACCOUNT]", help="40 hex digits; default: one's own.")
+    str,
+    typer.Argument(
+        metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
+    ),
 ]
 
 Confirmed = Annotated[
     bool,
     typer.Option(
         "--confirmed",
-        help="Only from a node that a quorum has told that it misses nothing.",
+        help="Read only from a node that has confirmed with a quorum that it is up to date.",
     ),
 ]
 
@@ -45,17 +50,26 @@ def open_(
     key: Annotated[
         list[str] | None,
         typer.Option(
-            "--key", help="Public key of the new account, hex; once per key. Default: one's own."
+            "--key",
+            help="Public key of the new account, in hex. Repeat for each key. Defaults to your own "
+            "key.",
         ),
     ] = None,
-    threshold: Annotated[int, typer.Option(help="Signatures that a payment will need.")] = 1,
+    threshold: Annotated[
+        int, typer.Option(help="Number of signatures required for a payment.")
+    ] = 1,
     tier: Annotated[
-        int, typer.Option(min=0, max=3, help="Which limits apply: see `record show rules`.")
+        int,
+        typer.Option(
+            min=0,
+            max=3,
+            help="Tier that determines the account's AML limits. See `record show rules`.",
+        ),
     ] = 0,
     *,
     sender: Sending,
 ) -> None:
-    """Open an account of one's own participant; the ledger assigns its id."""
+    """Open an account at your bank. The ledger assigns the account id."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         keys = [_key(text) for text in key or []] or [wallet.signer.key if wallet.signer else b""]
@@ -69,19 +83,24 @@ def open_(
 @app.command("replace-keys")
 @grouped
 def replace_keys(
-    key: Annotated[list[str], typer.Option("--key", help="A new public key, hex; once per key.")],
-    threshold: Annotated[int, typer.Option(help="Signatures that a payment will need.")] = 1,
+    key: Annotated[
+        list[str], typer.Option("--key", help="New public key, in hex. Repeat for each key.")
+    ],
+    threshold: Annotated[
+        int, typer.Option(help="Number of signatures required for a payment.")
+    ] = 1,
     holder: Annotated[
         str,
         typer.Option(
             metavar="ACCOUNT",
-            help="Whose keys; default: one's own. For others of the same participant sign as its root account.",
+            help="Account whose keys to replace. Defaults to your own. To replace the keys of "
+            "another account at your bank, sign as the bank's root account.",
         ),
     ] = "",
     *,
     sender: Sending,
 ) -> None:
-    """Give an account other keys. The old ones are worth nothing from then on."""
+    """Replace an account's keys. The old keys stop working immediately."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         keys = [_key(text) for text in key]
@@ -101,7 +120,10 @@ def show(
     confirmed: Confirmed = False,
     json: Json = False,
 ) -> None:
-    """An account's keys, tier, balances and headroom, proven against the genesis file."""
+    """Show an account's keys, tier, balances and headroom.
+
+    The data is verified against the genesis file.
+    """
     who = replace(holder, account=which or holder.account)
     with telling(json):
         balance, terms = _read(who, confirmed)
@@ -132,7 +154,7 @@ def balance(
     confirmed: Confirmed = False,
     json: Json = False,
 ) -> None:
-    """An account's balances, proven against the genesis file."""
+    """Show an account's balances, verified against the genesis file."""
     who = replace(holder, account=which or holder.account)
     with telling(json):
         found, terms = _read(who, confirmed)
@@ -146,13 +168,13 @@ def balance(
 
 @grouped
 def issue(
-    creditor: Annotated[str, typer.Argument(help="Receiving account, 40 hex digits.")],
+    creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
     amount: Amount,
-    asset: Annotated[str, typer.Argument(help="Such as USD.")],
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
     *,
     sender: Sending,
 ) -> None:
-    """Create an amount of an asset; for its issuer alone."""
+    """Issue new units of an asset. Only the asset's issuer can do this."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.issue(creditor, amount, asset, id=sender.id, timeout_s=sender.timeout_s)
@@ -173,7 +195,7 @@ def _key(text: str) -> bytes:
     try:
         return bytes.fromhex(text.removeprefix("0x"))
     except ValueError:
-        raise NotSent(RejectReason.BAD_KEY, f"{text!r} is not hex") from None
+        raise NotSent(RejectReason.BAD_KEY, f"{text!r} is not valid hex") from None
 
 
 def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:

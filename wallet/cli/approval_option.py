@@ -1,4 +1,6 @@
-"""`--approvals FILE`: writes a command's transaction to a file for others to sign, instead of sending it."""
+"""The `--approvals FILE` option, which writes a transaction to a file for others to sign instead of
+sending it.
+"""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -14,25 +16,32 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 MARGIN_MS = 60_000
-"""A request is valid for as long as the network allows, less this for clocks that differ."""
+"""Margin for clock skew, subtracted from the network's maximum validity period for approval
+requests.
+"""
 
 
 def request_valid_for_ms(max_validity_ms: int) -> int:
-    """Return how long a request is valid; where the network allows less than two minutes, half of it."""
+    """Return the validity period of an approval request.
+
+    If the network's maximum is under two minutes, the period is half of that maximum.
+    """
     return max_validity_ms - min(MARGIN_MS, max_validity_ms // 2)
 
 
 class Wanted(Exception):
-    """Raised where a signature is needed: the transaction that others are to sign, and the file for it."""
+    """Raised in place of signing when `--approvals` is given. Carries the unsigned transaction and
+    the path of the approval file.
+    """
 
     def __init__(self, transaction: Transaction, file: Path) -> None:
-        super().__init__("others sign this")
+        super().__init__("the transaction must be signed through an approval file")
         self.transaction = transaction
         self.file = file
 
 
 class Nobody:
-    """A signer without a key: it raises `Wanted` with the transaction."""
+    """A signer that has no key and raises `Wanted` when asked to sign."""
 
     key = b""
 
@@ -44,12 +53,16 @@ class Nobody:
 
 
 async def ask(wallet: "Wallet", wanted: Wanted, json: bool) -> None:
-    """Write the request, and print it. Who may sign, and how many must, comes from the proven record of the paying account."""
+    """Write the approval file and print a summary.
+
+    The eligible keys and the threshold come from the verified state record of the sending account.
+    """
     from tallystick.wallet.core import approvals
 
     holder = await wallet.balance(wanted.transaction.account)
     until_ms = wallet.now_ms() + request_valid_for_ms(wallet.terms.max_validity_ms)
-    if isinstance(wanted.transaction, RaiseLevel):  # what the members signed ends earlier
+    # the validators' readiness signatures expire sooner
+    if isinstance(wanted.transaction, RaiseLevel):
         until_ms = min(until_ms, *(each.until_ms for each in wanted.transaction.ready))
     lasting = msgspec.structs.replace(wanted.transaction, valid_until_ms=until_ms)
     approval = approvals.request(lasting, wallet.digester, holder.keys, holder.threshold)

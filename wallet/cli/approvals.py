@@ -1,7 +1,8 @@
-"""`tallystick approval`: collects the signatures of several people in a file. Each sees what is to be signed.
+"""The `tallystick approval` commands, which collect several signatures for one transaction in a
+file.
 
-Every command that signs writes such a file with `--approvals FILE`, instead of sending (`approval_option`). Not here: how a file is
-checked (`wallet.core.approvals`).
+Each signer is shown the transaction before signing. Any signing command writes an approval file
+instead of sending when it is given `--approvals FILE`. `wallet.core.approvals` validates the file.
 """
 
 from pathlib import Path
@@ -34,17 +35,18 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
 
 app = typer.Typer(
-    no_args_is_help=True, help="Several signatures for one transaction: a file that goes round."
+    no_args_is_help=True, help="Collect several signatures for one transaction in a file."
 )
 
 File = Annotated[
-    Path, typer.Argument(help="What a command with --approvals has written, such as `pay`.")
+    Path,
+    typer.Argument(help="Approval file written by a command run with --approvals, such as `pay`."),
 ]
 
 
 @app.command()
 def show(file: File, network: Network = HERE, json: Json = False) -> None:
-    """What is to be signed, who has signed it, and how many are missing."""
+    """Show the transaction, its signers so far, and how many signatures are missing."""
     with telling(json):
         wallet = Who(network).wallet(key=False)
         _show(_read(file, wallet), wallet, json)
@@ -59,7 +61,7 @@ def sign(
     password_file: PasswordFile = None,
     json: Json = False,
 ) -> None:
-    """Add one's signature to the file, after a look at what it says. Needs no network."""
+    """Show the transaction and add your signature to the file. Works offline."""
     from tallystick.wallet.core import approvals
 
     who = Who(network, name, keystore, password_file)
@@ -74,15 +76,15 @@ def sign(
         if json:
             _show(approval, wallet, json)
         elif approval.complete:
-            typer.echo(f"signed by all who must: tallystick approval send {file}")
+            typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
         else:
-            typer.echo(f"signed; {approval.missing} more must")
+            typer.echo(f"signed; {approval.missing} more needed")
 
 
 @app.command("send")
 @grouped
 def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Hand in what enough people have signed."""
+    """Submit a transaction that has all required signatures."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core import approvals
@@ -124,8 +126,8 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
             del fields[listed]
         typer.echo("\n".join(map(harmless, words)) + "\n")
     if "decides" in fields:
-        del fields["verdict"]  # it says the same as a number
-    for repeated in ("payer", "payee"):  # they are the account and the creditor
+        del fields["verdict"]  # the numeric form of "decides"
+    for repeated in ("payer", "payee"):  # duplicates of "account" and "creditor"
         fields.pop(repeated, None)
     if settle_by_ms := fields.pop("settle_by_ms", 0):
         fields["settle by"] = moment(settle_by_ms)

@@ -1,4 +1,6 @@
-"""`tallystick checkpoint verify`: a checkpoint, as a document or as a signed note, against the genesis file and nothing else."""
+"""The `tallystick checkpoint verify` and `audit` commands, which verify checkpoints using only the
+genesis file.
+"""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -18,31 +20,35 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.verification_result import Check
     from tallystick.network.wire.genesis import Genesis
 
-app = typer.Typer(no_args_is_help=True, help="Checkpoints: what a quorum says of the whole history.")  # fmt: skip
+app = typer.Typer(no_args_is_help=True, help="Show and verify quorum-signed checkpoints of the ledger history.")  # fmt: skip
 
 
 @app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(help="A document (JSON) or a signed note (text).")],
+    file: Annotated[Path, typer.Argument(help="Checkpoint document (JSON) or signed note (text).")],
     genesis: GenesisFile = GENESIS_HERE,
     witness: Annotated[
         list[str] | None,
         typer.Option(
-            help="A witness's verifier key (name+id+base64); its cosignature must stand in the note."
+            help="Verifier key (name+id+base64) of a log witness whose cosignature the note must "
+            "contain."
         ),
     ] = None,
     by: Annotated[
         Path | None,
         typer.Option(
-            help="A document of the same epoch as the note: it leads from genesis's members to those that signed."
+            help="Checkpoint document from the same epoch as the note. It proves the validator set "
+            "changes since genesis."
         ),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Check that a quorum signed it, and say of which height and link. A document leads through changes of members. A note names no
-    link and no epoch: after a change of members, give the document beside it with --by.
+    """Verify that a quorum signed a checkpoint, and show its height and block hash.
 
-    Exit codes: 0 genuine, 1 not genuine or not readable.
+    A checkpoint document includes the proof of any validator set changes. A signed note has no
+    block hash or epoch, so if the validator set has changed, also pass the document with --by.
+
+    Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
     from tallystick.network.proofs import checkpoints
     from tallystick.network.proofs.signed_notes import parse_note, parse_vkey
@@ -73,10 +79,11 @@ def verify(
                 checks = _of_note(note, trusted, keys, () if led is None else led.epochs)
                 about = {"height": note.head.size - 1, "link": None, "history_root": note.head.root}
         except Refused as refused:
-            hint = "It is what `tallystick checkpoint show --out` keeps, or a signed note; fetch it again."
-            error = Untrusted(
-                f"{file} is not a checkpoint that verifies: {refused.detail}", hint=hint
+            hint = (
+                "Expected a signed note or a file written by `tallystick checkpoint show --out`. "
+                "Download it again."
             )
+            error = Untrusted(f"{file} is not a valid checkpoint: {refused.detail}", hint=hint)
             fail(error, json, EXIT_NOT_VERIFIED)
         _tell(checks, about, json)
     raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
@@ -84,19 +91,23 @@ def verify(
 
 @app.command()
 def audit(
-    tiles: Annotated[str, typer.Argument(help="A folder of tiles, or the http(s) address of one.")],
+    tiles: Annotated[str, typer.Argument(help="Directory of tiles, or its http(s) URL.")],
     genesis: GenesisFile = GENESIS_HERE,
     height: Annotated[
-        int | None, typer.Option(min=0, help="The link to prove; by default the newest.")
+        int | None,
+        typer.Option(min=0, help="Height of the block hash to prove. Defaults to the latest."),
     ] = None,
     since: Annotated[
-        Path | None, typer.Option(help="An older note, which the history must contain.")
+        Path | None, typer.Option(help="Earlier signed note. The current history must extend it.")
     ] = None,
     json: Json = False,
 ) -> None:
-    """Check static files that anybody may serve: a quorum's checkpoint, one link under it, and that nothing older was rewritten.
+    """Audit an exported ledger history from an untrusted source.
 
-    Exit codes: 0 genuine, 1 not genuine or not readable.
+    Verifies the quorum's checkpoint, the inclusion of one block hash and, with --since, that
+    earlier history was not rewritten.
+
+    Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
     from tallystick.network.proofs.checkpoints import (
         document_from_bytes,
@@ -121,17 +132,15 @@ def audit(
                 head = document.checkpoint.statement.head(trusted)
                 at = head.size - 1 if height is None else height
                 link = prove_link(fetch, head, at)
-                said = f"link {link.hex()} stands at height {at} of {head.size - 1}"
+                said = f"block hash {link.hex()} is included at height {at} of {head.size - 1}"
                 checks.append(Check("tiles", True, said))
                 if since is not None:
                     older = parse_note(read_proof(since)).head
                     prove_growth(fetch, older, head)
-                    said = f"the history of {older.size} links is the beginning of this one"
+                    said = f"the earlier history of {older.size} blocks is a prefix of this one"
                     checks.append(Check("growth", True, said))
         except Refused as refused:
-            hint = (
-                "Believe nothing of these files. Others of the same network may serve whole ones."
-            )
+            hint = "Do not trust these files. Try another source for the same network."
             error = Untrusted(f"{tiles} of {origin_of(trusted)} does not verify: {refused.detail}", hint=hint)  # fmt: skip
             fail(error, json, EXIT_NOT_VERIFIED)
         _tell(checks, {}, json)
@@ -139,7 +148,9 @@ def audit(
 
 
 def _place(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
-    """What it says, for whoever has verified it."""
+    """Return the checkpoint's height, block hash and history root. The caller must verify the
+    checkpoint.
+    """
     statement = document.checkpoint.statement
     return {
         "height": statement.height,
@@ -160,7 +171,10 @@ def _of_note(
 
     def signed(members: "MemberSet") -> str:
         names = ", ".join(map(str, check_note(note, genesis, members)))
-        return f"members {names} signed tree size {note.head.size}; {members.quorum} of {len(members)} are needed"
+        return (
+            f"validators {names} signed tree size {note.head.size}; {members.quorum} of "
+            f"{len(members)} are needed"
+        )
 
     verdict = Verifier(genesis).signed_by_members(epochs, note.head.size - 1, signed, "note")
     checks = list(verdict.checks)
@@ -168,14 +182,16 @@ def _of_note(
         return checks
     for key in witnesses:
         if key.type != COSIGNATURE_V1 or not verify_lines(note, [key]):
-            raise Refused(RejectReason.BAD_CERTIFICATE, f"{key.name} has not cosigned it")
-        said = f"{key.name} cosigned it at {cosigned_at_s(note, key)} s"
+            raise Refused(RejectReason.BAD_CERTIFICATE, f"{key.name} has not cosigned the note")
+        said = f"{key.name} cosigned the note at {cosigned_at_s(note, key)} s"
         checks.append(Check("witness", True, said))
     return checks
 
 
 def _tell(checks: "list[Check]", about: dict[str, int | bytes | None], json: bool) -> None:
-    """`about`: what the checkpoint says; of one that does not verify, nothing is repeated."""
+    """Print the verification result. The checkpoint's contents (`about`) are printed only if every
+    check passed.
+    """
     verified = all(check.ok for check in checks)
     said = {
         name: value.hex() if isinstance(value, bytes) else value

@@ -1,4 +1,6 @@
-"""The wallet of commands. It records each transaction before sending it, see `sent_record`."""
+"""The wallet used by CLI commands. It records each transaction before sending it, so that an
+interrupted command can report it.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -13,23 +15,27 @@ from tallystick.wallet.errors import WalletError
 
 
 class CommandWallet(Wallet):
-    """A wallet that records in `HANDOVER` what it is about to send."""
+    """A wallet that records each transaction in `HANDOVER` before sending it."""
 
     async def send(self, signed: Signed | Transaction, **how: Any) -> Outcome:
-        """As `Wallet.send`, but a command that is run again with the same id gets the first outcome, and not ID_TAKEN."""
+        """Send like `Wallet.send`, but return the original outcome instead of ID_TAKEN when a
+        command is rerun with the same id.
+        """
         sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)
         outcome = await super().send(sealed, **how)
         return await self.first_outcome(decode(sealed.raw), outcome)
 
     async def _pursue(self, signed: Signed, *how: Any, **named: Any) -> Outcome:
-        """All transactions that are sent one by one pass here."""
+        """Record the transaction, then send it. Every individually sent transaction goes through
+        this method.
+        """
         HANDOVER.references.append(signed.reference)
         return await super()._pursue(signed, *how, **named)
 
     async def submit_many(
         self, transactions: Sequence[Signed | Transaction], **how: Any
     ) -> list[FinalOutcome | WalletError]:
-        """As `Wallet.submit_many`."""
+        """Record the transactions, then submit them like `Wallet.submit_many`."""
         sealed = [
             each if isinstance(each, Signed) else seal(each, self.digester) for each in transactions
         ]

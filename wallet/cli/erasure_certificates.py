@@ -1,4 +1,6 @@
-"""The command `tallystick people certify`: the hash of an erasure's certificate goes on the ledger, under the bank's own signature."""
+"""The `tallystick people certify` command, which records the hash of an erasure certificate on the
+ledger, signed by the bank.
+"""
 
 from hashlib import sha256
 from pathlib import Path
@@ -18,15 +20,19 @@ if TYPE_CHECKING:
 
 @grouped
 def certify(
-    certificate: Annotated[Path, typer.Argument(help="As `people erase` wrote it.")],
+    certificate: Annotated[
+        Path, typer.Argument(help="Erasure certificate written by `people erase`.")
+    ],
     *,
     who: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Put a certificate's SHA-256 on the ledger, so that it can never be made later or changed.
+    """Record an erasure certificate's SHA-256 hash on the ledger.
 
-    No money moves: the bank's account gets the keys that it has, by a transaction whose payload_root is the hash, and whose id it is as well.
+    This proves that the certificate was not backdated or altered. No money moves: the command
+    replaces the keys of the bank's account with the same keys, and uses the hash as the
+    transaction's id and payload_root.
     """
     with telling(json):
         digest = sha256(certificate.read_bytes()).digest()

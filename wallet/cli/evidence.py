@@ -1,4 +1,6 @@
-"""`tallystick evidence verify`: does a file prove that a member signed two things that exclude each other? No network needed."""
+"""The `tallystick evidence verify` command, which checks offline whether a file proves that a
+validator signed two conflicting messages.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -9,23 +11,27 @@ from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
 from tallystick.wallet.cli.output import fail, harmless, show_json, telling
 from tallystick.wallet.cli.wallet_factory import genesis_at
 
-app = typer.Typer(no_args_is_help=True, help="Evidence against members that signed two things.")
+app = typer.Typer(
+    no_args_is_help=True, help="List and verify evidence of double-signing by validators."
+)
 
 
 @app.callback()
 def _evidence() -> None:
-    """Evidence against members that signed two things."""
+    """List and verify evidence of double-signing by validators."""
 
 
 @app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(help="The evidence.")],
+    file: Annotated[Path, typer.Argument(help="Evidence file.")],
     genesis: GenesisFile = GENESIS_HERE,
     json: Json = False,
 ) -> None:
-    """Check evidence of any epoch against the genesis file alone: the file itself leads from there to the members of its epoch.
+    """Verify evidence of double-signing, using only the genesis file.
 
-    Exit codes: 0 it convicts, 1 it proves nothing against anybody.
+    Works for any epoch, because the evidence file includes the validator set changes since genesis.
+
+    Exit codes: 0 if the evidence is valid, 1 if it is not.
     """
     from tallystick.network.proofs.equivocation import Kind
     from tallystick.network.proofs.equivocation_file import (
@@ -50,8 +56,12 @@ def verify(
         except Refused as refused:
             why = refused.detail
         if why:
-            hint = "It proves nothing against anybody."
-            fail(Untrusted(f"{file} is no evidence: {why}", hint=hint), json, EXIT_NOT_VERIFIED)
+            hint = "The file does not prove misbehaviour by any validator."
+            fail(
+                Untrusted(f"{file} is not valid evidence: {why}", hint=hint),
+                json,
+                EXIT_NOT_VERIFIED,
+            )
         evidence, name = found.evidence, name_of(found, document)
         if json:
             show_json(

@@ -1,6 +1,8 @@
-"""`tallystick change`: changes limits, tiers, assets or roles as a file says, after telling in words what that does.
+"""The `tallystick change` command, which describes and then applies a change file for limits,
+tiers, assets or roles.
 
-Not here: what the file may say (docs/guides/change-limits.md, `wallet.core.change_file`), how signatures of several people are collected (`approvals`).
+The file format is defined in docs/limits.md and `wallet.core.change_file`. `approvals` collects
+multiple signatures.
 """
 
 import sys
@@ -28,18 +30,23 @@ if TYPE_CHECKING:
 @grouped
 def change(
     file: Annotated[
-        Path, typer.Argument(help="What is to change, as in docs/guides/change-limits.md.")
+        Path, typer.Argument(help="Change file, in the format described in docs/limits.md.")
     ],
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only say what would change: sign and send nothing.")
+        bool,
+        typer.Option(
+            "--dry-run", help="Show what would change, without signing or sending anything."
+        ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before signing.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     *,
     sender: Sending,
 ) -> None:
-    """Change limits, tiers of accounts, assets or roles. Says first what would change for whom.
+    """Change AML limits, account tiers, assets or roles.
 
-    Whoever holds the role signs. Where that takes several people, say --approvals FILE, and each signs with `approval sign FILE`.
+    Shows what would change, and for whom, before signing. The account that holds the relevant role
+    must sign. If it requires several signatures, pass --approvals FILE and have each signer run
+    `approval sign FILE`.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
@@ -63,7 +70,9 @@ def change(
 
 
 async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
-    """`BadFile` if the wallet's key alone cannot sign for the account that holds the role."""
+    """Raise `BadFile` unless the wallet's key alone can sign for the account that holds the
+    required role.
+    """
     try:
         account = await wallet.balance(planned.transaction.account)
     except Denied as denied:
@@ -78,26 +87,31 @@ async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
         ) from None
     if account.threshold > 1:
         raise BadFile(
-            f"{account.threshold} people sign for account {account.account.hex()}, which decides this: nothing was signed",
-            hint="Say --approvals FILE, and let each sign it: tallystick approval sign FILE.",
+            f"this change must be signed by account {account.account.hex()}, which requires "
+            f"{account.threshold} signatures; nothing was signed",
+            hint="Pass --approvals FILE, then have each signer run: tallystick approval sign FILE.",
         )
     if wallet.signer is None or wallet.signer.key not in account.keys:
         raise BadFile(
-            f"account {account.account.hex()} decides this, and the key is none of its own: nothing was signed",
-            hint="Name its holder by --as or --keystore, or say --approvals FILE for somebody else to sign.",
+            f"this change must be signed by account {account.account.hex()}, and your key does "
+            "not belong to it; nothing was signed",
+            hint="Select that account's key with --as or --keystore, or pass --approvals FILE so "
+            "that its owner can sign.",
         )
 
 
 def _ask() -> None:
     if not sys.stdin.isatty():
-        raise BadFile("nobody confirmed this: nothing was signed", hint="Say --yes to go on without a question.")  # fmt: skip
+        raise BadFile("the change was not confirmed; nothing was signed", hint="Pass --yes to skip the confirmation prompt.")  # fmt: skip
     if not typer.confirm("Sign and send this?", err=True):
         typer.echo("Nothing was signed or sent.", err=True)
         raise typer.Exit(1)
 
 
 def words_of(transaction: "Transaction", terms: "Terms", genesis: "Genesis") -> Iterator[str]:
-    """What a transaction changes, in sentences; none for a kind that changes no limits, tiers, assets or roles."""
+    """Yield sentences that describe a `Change` transaction. Yield nothing for other transaction
+    types.
+    """
     from tallystick.network.wire.transactions import Change
     from tallystick.wallet.core.change_description import Names, sentences_of
 

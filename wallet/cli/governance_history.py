@@ -1,4 +1,6 @@
-"""`tallystick record changes`: who changed which limit, tier, asset or role, from what to what."""
+"""The `tallystick record changes` command, which lists past changes to limits, tiers, assets and
+roles.
+"""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,21 +15,27 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.history.entries import ChangeAnswer, DecisionAnswer
 
-COLUMNS = ("signed (UTC)", "what", "before", "since then", "from block", "signed by", "receipt")
+COLUMNS = ("signed (UTC)", "what", "before", "after", "from block", "signed by", "receipt")
 
 
 @grouped
 def changes(
     *,
-    asset: Annotated[str | None, typer.Option("--asset", help="Only of this asset.")] = None,
-    account: Annotated[
-        str | None, typer.Option("--account", help="Only the tiers of this account.")
+    asset: Annotated[
+        str | None, typer.Option("--asset", help="Show only changes for this asset.")
     ] = None,
-    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Changes at most.")] = 50,
+    account: Annotated[
+        str | None, typer.Option("--account", help="Show only tier changes for this account.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of changes.")] = 50,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Who changed which limit, tier, asset or role, from what to what and since which block, the newest first. The books know it."""
+    """List changes to limits, tiers, assets and roles, newest first.
+
+    Shows the signer, the old and new values, and the block from which each change applies. The data
+    comes from the books service.
+    """
 
     async def call(wallet: "Wallet") -> "list[ChangeAnswer]":
         filters = {"asset": asset, "account": account}
@@ -41,13 +49,13 @@ def changes(
             show_json({"changes": [msgspec.to_builtins(each) for each in found]})
         elif found:
             show_table(COLUMNS, [row for each in found for row in _rows(each)])
-            typer.echo("`tallystick receipt show ACCOUNT ID` proves a change", err=True)
+            typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
         else:
-            typer.echo("nothing was changed since the founding", err=True)
+            typer.echo("no changes since genesis", err=True)
 
 
 def _rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
-    """A row for each thing that it changed."""
+    """Return one table row for each item in a change."""
     who = f"{harmless(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
     named = f"{change.account.account} {change.id}"
     return [

@@ -1,4 +1,6 @@
-"""`tallystick account history`, `account statement` and `watch`: what came in, what went out, and what is coming."""
+"""The `account history`, `account statement` and `watch` commands, which show an account's past and
+incoming payments.
+"""
 
 import asyncio
 import sys
@@ -22,19 +24,23 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.history.entries import Entry, Statement
 
-Asset = Annotated[str | None, typer.Option("--asset", help="Such as USD; default: all.")]
+Asset = Annotated[
+    str | None, typer.Option("--asset", help="Asset code, such as USD. Defaults to all assets.")
+]
 PROOFS_S = 2.0
-"""Between two questions whether proofs have been made."""
+"""Polling interval while waiting for the books service to generate proofs."""
 LAG_S = 10
-"""The books of a network that runs are a second behind at most."""
+"""Lag of the books service above which a warning is printed. Normal lag is at most one second."""
 
 TOTALS = ("asset", "opening", "came_in", "went_out", "closing", "payments")
 
 Since = Annotated[
-    str | None, typer.Option("--since", help="A day such as 2026-12-24, or a time on it.")
+    str | None,
+    typer.Option("--since", help="Start date, such as 2026-12-24, optionally with a time."),
 ]
 Until = Annotated[
-    str | None, typer.Option("--until", help="The same; this moment itself is left out.")
+    str | None,
+    typer.Option("--until", help="End date or time (exclusive), in the same format as --since."),
 ]
 
 
@@ -42,26 +48,30 @@ Until = Annotated[
 def history(
     which: Which = "",
     *,
-    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Lines at most.")] = 20,
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of entries.")] = 20,
     asset: Asset = None,
     since: Since = None,
     until: Until = None,
     counterparty: Annotated[
         str | None,
-        typer.Option("--with", metavar="WHOM", help="Only payments with this account or bank."),
+        typer.Option(
+            "--with", metavar="WHOM", help="Show only payments to or from this account or bank."
+        ),
     ] = None,
     payment_id: Annotated[
-        str | None, typer.Option("--id", help="Only this one: hex, UETR or reference.")
+        str | None,
+        typer.Option("--id", help="Show only the payment with this id (hex, UETR or reference)."),
     ] = None,
     status: Annotated[
-        str | None, typer.Option("--status", help="Only settled, rejected or expired ones.")
+        str | None, typer.Option("--status", help="Filter by status: settled, rejected or expired.")
     ] = None,
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """What came into an account and went out, the newest first, with the balance after each payment and why one did not settle.
+    """List an account's payments, newest first.
 
-    An amount in brackets did not move.
+    Shows the balance after each payment, and the reason if a payment did not settle. Amounts in
+    parentheses were not transferred.
     """
 
     async def call(wallet: "Wallet") -> "list[Entry]":
@@ -89,38 +99,47 @@ def history(
 @grouped
 def statement(
     period: Annotated[
-        str, typer.Argument(help="A day, a month or a year: 2026-12-24, 2026-12, 2026.")
+        str, typer.Argument(help="Day, month or year, such as 2026-12-24, 2026-12 or 2026.")
     ],
     which: Which = "",
     *,
     out: Annotated[
         Path | None,
         typer.Option(
-            "--out", "-o", help="Save every line: .xlsx for people; .csv, .json or .jsonl."
+            "--out", "-o", help="Save all entries to an .xlsx, .csv, .json or .jsonl file."
         ),
     ] = None,
     decimal: Annotated[
         Literal["comma", "point"] | None,
-        typer.Option(help="Write the CSV file for a spreadsheet with this decimal sign."),
+        typer.Option(
+            help="Format the CSV file for a spreadsheet that uses this decimal separator."
+        ),
     ] = None,
     force: Force = False,
     proven: Annotated[
         bool,
         typer.Option(
             "--proven",
-            help="Save it with proofs: `receipt verify` checks it offline, and shows what was left out.",
+            help="Include proofs, so that `receipt verify` can check the statement offline and "
+            "detect omitted payments.",
         ),
     ] = False,
     asset: Asset = None,
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """What an account had, got, paid and has left over a period, for each asset; with --out, every payment of it."""
+    """Show an account statement for a period.
+
+    Prints the opening balance, credits, debits and closing balance of each asset. With --out, saves
+    every payment.
+    """
 
     if proven and out is None:
-        raise typer.BadParameter("--proven needs --out FILE")
+        raise typer.BadParameter("--proven requires --out FILE")
     if decimal and (proven or out is None or out.suffix.lower() != ".csv"):
-        raise typer.BadParameter("--decimal goes with --out FILE.csv")
+        raise typer.BadParameter(
+            "--decimal requires --out FILE.csv and cannot be combined with --proven"
+        )
 
     async def call(wallet: "Wallet") -> "Statement | int":
         if out is None:
@@ -152,19 +171,26 @@ def statement(
 
 
 def _tell_lag(wallet: "Wallet") -> None:
-    """Warn on standard error if the newest payments may be missing."""
+    """Print a warning to standard error if the books service lags, so that recent payments may be
+    missing.
+    """
     behind_s = (wallet.now_ms() - wallet.books.known_ms) // 1_000
     if behind_s > LAG_S:
         known = moment(wallet.books.known_ms)[:19]
         typer.secho(
-            f"warning: the books know payments up to {known} UTC, {behind_s:,} s ago: newer ones are missing here",
+            f"warning: the books service has indexed payments only up to {known} UTC "
+            f"({behind_s:,} s ago); newer payments are missing",
             fg="yellow",
             err=True,
         )
 
 
 async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
-    """Save the statement with its proofs. If the books have kept none, `NotFound`, and they keep them from now on."""
+    """Save a statement with its proofs and return the size in bytes.
+
+    If the proofs do not exist and cannot be generated, ask the books service to store proofs from
+    now on and raise `NotFound`.
+    """
     from tallystick.network.proofs.statement_file import statement_to_bytes
 
     try:
@@ -175,7 +201,8 @@ async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
         except NotAccepted as refused:
             await wallet.keep_proofs()
             hint = (
-                "From now on the books keep them, twice a day: ask again when the period is over."
+                "The books service will now store proofs twice a day. Try again after the "
+                "period has ended."
             )
             raise NotFound(f"There are no proofs yet: {refused.detail}", hint=hint) from None
         content = statement_to_bytes(await _made(wallet, period))
@@ -184,14 +211,20 @@ async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
 
 
 async def _made(wallet: "Wallet", period: str) -> "ProvenStatement":
-    """The statement, once the books have made its proofs: they execute the blocks of that time again."""
-    typer.echo("the books make the proofs of that time; Ctrl-C leaves them to it", err=True)
+    """Poll until the books service has generated the statement's proofs, which requires
+    re-executing the period's blocks.
+    """
+    typer.echo(
+        "the books service is generating proofs for this period; it will continue if you press "
+        "Ctrl-C",
+        err=True,
+    )
     while True:
         await asyncio.sleep(PROOFS_S)
         try:
             return await wallet.proven_statement(period)
         except NotFound:
-            await wallet.keep_proofs(period=period)  # says so if there can be none
+            await wallet.keep_proofs(period=period)  # raises if the proofs cannot be generated
 
 
 def _show(entries: "Sequence[Entry]") -> None:
@@ -216,14 +249,16 @@ def _show(entries: "Sequence[Entry]") -> None:
 
 
 def _whom(entry: "Entry") -> str:
-    """Return the counterparty's bank and the beginning of its account; --json has it whole."""
+    """Return the counterparty's bank and abbreviated account id. --json shows the full id."""
     if entry.counterparty is None:
         return "" if entry.status == "unknown" else "issued"
     return f"{entry.bank[:12]} {entry.counterparty.hex()[:6]}…"
 
 
 def _note(entry: "Entry") -> str:
-    """Return the payment's reference or the beginning of its id, and why it did not settle."""
+    """Return the note column of an entry: its reference or abbreviated id, and the reason if it did
+    not settle.
+    """
     if entry.status != "settled":
         why = f"{entry.status} {entry.reason or ''}".strip()
         if entry.status in ("rejected", "expired") and entry.moved > 0:
@@ -240,22 +275,31 @@ def watch(
     *,
     after: Annotated[
         str | None,
-        typer.Option("--after", metavar="PLACE", help="Begin behind a payment's place, not now."),
+        typer.Option(
+            "--after",
+            metavar="PLACE",
+            help="Start after the payment at this position. By default, only new payments are shown.",
+        ),
     ] = None,
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """Show each payment of an account as soon as it is final, until Ctrl-C. With --json, one document a line."""
+    """Stream an account's payments as they become final.
+
+    Runs until Ctrl-C. With --json, prints one document per line.
+    """
 
     async def call(wallet: "Wallet") -> None:
         if sys.stderr.isatty():
-            typer.echo(f"waiting for payments of {wallet.account.hex()}; Ctrl-C ends it", err=True)
+            typer.echo(
+                f"waiting for payments of {wallet.account.hex()}; press Ctrl-C to stop", err=True
+            )
         async with aclosing(wallet.books.events(wallet.account, after)) as events:
             async for each in events:
                 typer.echo(line_of(each, json))
                 sys.stdout.flush()
                 if getattr(sys.stdout, "lost", None) is not None:
-                    return  # nobody reads any more
+                    return  # standard output was closed
 
     who = replace(holder, account=which or holder.account)
     with telling(json):
@@ -263,7 +307,7 @@ def watch(
 
 
 def line_of(entry: "Entry", json: bool) -> str:
-    """Return what `watch` prints of one payment."""
+    """Format one payment as a line of `watch` output."""
     import msgspec
 
     if json:
@@ -272,7 +316,7 @@ def line_of(entry: "Entry", json: bool) -> str:
 
 
 def document_of(entry: "Entry") -> dict[str, Any]:
-    """One line as JSON; amounts are decimal text."""
+    """Convert a history entry to a JSON object, with amounts as decimal strings."""
     return {
         "place": entry.place,
         "time_ms": entry.time_ms,

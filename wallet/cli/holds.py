@@ -1,6 +1,6 @@
-"""`tallystick waiting`: payments that wait for a person, and the decisions about them. `tallystick account limits` says what needs none.
+"""The `tallystick waiting` commands for reviewing held payments, and `tallystick account limits`.
 
-Not here: who may decide (the ledger says), what a case is proven by (`wallet._api.holds`).
+The ledger enforces who may review a payment. The wallet's hold API verifies each held payment.
 """
 
 from collections.abc import Mapping
@@ -31,22 +31,28 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
 
-app = typer.Typer(no_args_is_help=True, help="Payments that wait for a person.")
+app = typer.Typer(no_args_is_help=True, help="List, release and deny payments held for review.")
 
 ENDS_S: Final = 2.0
-"""A payment that is let go ends in the block of the decision: so long after it, every node knows."""
+"""How long to wait for a released payment's outcome. It becomes final in the same block as the
+decision, so every node has it by then.
+"""
 
-NOT_KNOWN: Final = "The decision counts. What became of the payment is not known yet: `tallystick waiting list` shows if it still waits."
+NOT_KNOWN: Final = (
+    "The decision was recorded, but the payment's outcome is not known yet. Run `tallystick "
+    "waiting list` to see whether it is still held."
+)
 
-Digest = Annotated[
-    str, typer.Argument(help="Which payment: its digest, as `waiting list` shows it.")
-]
+Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by `waiting list`.")]
 
 
 @app.command("list")
 @grouped
 def list_(*, holder: Holder, json: Json = False) -> None:
-    """What waits at one's own bank, oldest first, each proven by its receipt."""
+    """List your bank's held payments, oldest first.
+
+    Each payment is verified against its receipt.
+    """
 
     async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
         return await wallet.waiting(), wallet.terms
@@ -57,15 +63,19 @@ def list_(*, holder: Holder, json: Json = False) -> None:
             show_json({"waiting": [_document(each) for each in found]})
             return
         if not found:
-            typer.echo("nothing waits")
+            typer.echo("no held payments")
         for each in found:
             _show(each, terms)
 
 
-@app.command("let-go")
+@app.command("release")
+@app.command("let-go", hidden=True)
 @grouped
-def let_go(payment: Digest, *, sender: Sending) -> None:
-    """Let a payment go on. Above the amount that the bank has chosen, a second person has to do the same."""
+def release(payment: Digest, *, sender: Sending) -> None:
+    """Release a held payment.
+
+    Above the bank's dual approval threshold, a second reviewer must also release it.
+    """
 
     then = ""
 
@@ -85,7 +95,7 @@ def let_go(payment: Digest, *, sender: Sending) -> None:
 @app.command()
 @grouped
 def deny(payment: Digest, *, sender: Sending) -> None:
-    """Refuse a payment that waits. The payer has his money back at once."""
+    """Deny a held payment. The reserved funds return to the payer immediately."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.deny(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -96,7 +106,7 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 @app.command()
 @grouped
 def cancel(payment: Digest, *, sender: Sending) -> None:
-    """Take back one's own payment while it waits."""
+    """Cancel one of your own held payments."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -109,20 +119,24 @@ def cancel(payment: Digest, *, sender: Sending) -> None:
 def appoint(
     decider: Annotated[
         list[str] | None,
-        typer.Argument(help="Accounts of this bank that decide, 40 hex digits each."),
+        typer.Argument(help="Reviewer accounts at this bank (40 hex digits each)."),
     ] = None,
     two_above: Annotated[
         list[str] | None,
         typer.Option(
             "--two-above",
             metavar="ASSET=AMOUNT",
-            help="Above this amount two people must let a payment go; once per asset.",
+            help="Require two reviewers to release payments above this amount. Repeat for each "
+            "asset.",
         ),
     ] = None,
     *,
     sender: Sending,
 ) -> None:
-    """Name who decides beside the bank's root account, in the place of all who were named before."""
+    """Set your bank's reviewers, replacing the previous list.
+
+    The bank's root account can always review.
+    """
     with telling(sender.json):
         amounts = _amounts(two_above or [])
 
@@ -136,7 +150,10 @@ def appoint(
 
 @grouped
 def limits(*, holder: Holder, json: Json = False) -> None:
-    """How much an account may still send, and which rule says so, proven against the genesis file."""
+    """Show how much an account can still send, and which limit applies.
+
+    The data is verified against the genesis file.
+    """
 
     async def call(wallet: "Wallet") -> "Limits":
         return await wallet.limits()
@@ -154,14 +171,16 @@ def limits(*, holder: Holder, json: Json = False) -> None:
                     "one payment": each.one_payment,
                     "within 24 hours": each.in_24_hours and f"{each.sent} of {each.in_24_hours}",
                     "more from": each.more_at_ms and moment(each.more_at_ms),
-                    "asks a person up to": each.asks_up_to,
+                    "held for review up to": each.asks_up_to,
                 }
             )
         typer.echo(f"as of block {found.height}, {moment(found.time_ms)}; tier {found.tier}")
 
 
 async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
-    """The payment's names, if the books list it. They may be down: the decision needs none of them."""
+    """Return the held payment's reference from the books service, or None if it is unavailable. The
+    decision does not depend on it.
+    """
     from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
     from tallystick.wallet._api.holds import digest_from
     from tallystick.wallet.core.outcomes import Reference
@@ -176,7 +195,11 @@ async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
 
 
 async def _became(wallet: "Wallet", payment: "Reference") -> str:
-    """What the decision has done: "settled" alone may be said of the first of two people, whose word pays nothing yet."""
+    """Describe the payment's state after a release decision.
+
+    A settled decision does not imply a settled payment, because dual approval may require a second
+    reviewer.
+    """
     from tallystick.wallet.core.outcomes import Interim
 
     try:
@@ -184,11 +207,11 @@ async def _became(wallet: "Wallet", payment: "Reference") -> str:
     except OutcomeUnknown:
         with suppress(WalletError):
             if isinstance(await wallet.resolve(payment), Interim):
-                return "The payment still waits: a second person has to let it go, too."
+                return "The payment is still held: a second reviewer must also release it."
         return NOT_KNOWN
     except WalletError:
         return NOT_KNOWN
-    return "The payment is settled." if end else f"The payment is not paid: {end}"
+    return "The payment is settled." if end else f"The payment was not paid: {end}"
 
 
 def _amounts(given: list[str]) -> Mapping[str, str]:
@@ -197,11 +220,11 @@ def _amounts(given: list[str]) -> Mapping[str, str]:
     pairs = [text.partition("=") for text in given]
     for asset, sign, amount in pairs:
         if not (asset and sign and amount):
-            detail = "--two-above takes an asset and an amount, such as USD=10000.00"
+            detail = "--two-above must be ASSET=AMOUNT, such as USD=10000.00"
             raise NotSent(RejectReason.BAD_FIELD, detail)
     amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
     if len(amounts) < len(pairs):
-        raise NotSent(RejectReason.BAD_FIELD, "--two-above names an asset twice")
+        raise NotSent(RejectReason.BAD_FIELD, "--two-above was given twice for the same asset")
     return amounts
 
 
@@ -264,7 +287,7 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
             "payee": None if payment is None else payment.payee.hex(),
             "reference": case.reference or None,
             "since": moment(case.since_ms),
-            "until": f"{moment(case.until_ms)}, then the money is free again",
+            "until": f"{moment(case.until_ms)}, then the reserved funds are returned",
             "agreed": ", ".join(account.hex() for account in case.let_go_by) or None,
             "usually": None if usual is None else _usually(case),
             "sent since": "; ".join(map(_activity_text, case.since_held or ())) or None,
@@ -272,7 +295,8 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
     )
     asset = "" if payment is None else payment.asset
     for each in case.outcome.findings:
-        if each.decision != "ALLOW":  # what it says is left supposes that this payment counts
+        # the headroom of an ALLOW finding assumes that this payment settles
+        if each.decision != "ALLOW":
             typer.echo(finding_line(finding_document(each, terms, asset), asset))
     if found := score_document(case.outcome.receipt):
         typer.echo(score_line(found))

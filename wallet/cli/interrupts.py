@@ -1,6 +1,7 @@
-"""Handles Ctrl-C, `timeout`, `kill` and a closed terminal, so that a command can still say what became of its payment.
+"""Handling of Ctrl-C, SIGTERM and SIGHUP, so that an interrupted command can still report the state
+of its payment.
 
-Not here: what it says (`output.telling`).
+`output.telling` prints the report.
 """
 
 import signal
@@ -11,26 +12,30 @@ from types import FrameType
 from typing import Final
 
 REQUESTS: Final = tuple(each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP"))
-"""Signals other than Ctrl-C that ask a process to end, as far as the system has them. They are handled as well, or the sender might pay again."""
+"""Termination signals other than SIGINT that this platform supports.
+
+They are handled like Ctrl-C, because a user who gets no report might pay again.
+"""
 
 
 class _Process:
-    """What `one_command` and `ignore_interrupts` have said of this process."""
+    """Process-wide flags set by `one_command` and `ignore_interrupts`."""
 
     one_command = False
-    """The process runs one command, and nothing after it."""
+    """Whether the process exits after the current command."""
     ignores_interrupts = False
 
 
 def one_command() -> None:
-    """Say that this process ends with the command that it runs now."""
+    """Declare that this process exits after the current command."""
     _Process.one_command = True
 
 
 def ignore_interrupts() -> None:
-    """Ignore every request to end from now on: the command has handed something over, is about to end, and its exit code is known.
+    """Ignore termination signals from now on, because the command has sent a transaction and is
+    about to exit with a known code.
 
-    In a process that goes on after the command, such as a test, nothing changes.
+    Do nothing in a process that outlives the command, such as a test.
     """
     if _Process.one_command and threading.current_thread() is threading.main_thread():
         _Process.ignores_interrupts = True
@@ -40,7 +45,10 @@ def ignore_interrupts() -> None:
 
 @contextmanager
 def like_ctrl_c() -> Iterator[None]:
-    """Let each request to end act as Ctrl-C. One that is ignored stays so, as `nohup` and background jobs want it."""
+    """Treat SIGTERM and SIGHUP as Ctrl-C within the context.
+
+    Signals that are already ignored stay ignored, as `nohup` and background jobs require.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -56,26 +64,30 @@ def like_ctrl_c() -> Iterator[None]:
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    """By the signal itself: asyncio ends its tasks in order then, which it does for no other."""
+    """Raise SIGINT, the only signal on which asyncio cancels its tasks cleanly."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     signal.raise_signal(signal.SIGINT)
 
 
 @contextmanager
 def _held_back() -> Iterator[None]:
-    """Ctrl-C that was ignored has its usual handler, and does not come through: only `_interrupt` lets it."""
+    """Install the default handler for an ignored SIGINT, but block the signal until `_interrupt`
+    unblocks it.
+    """
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # forgets one that waits
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # discards a pending SIGINT
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
 
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Ignore Ctrl-C for a moment: an impatient second one must not cut off what the first is told."""
+    """Ignore Ctrl-C within the context, so that a second Ctrl-C cannot cut off the report for the
+    first.
+    """
     if threading.current_thread() is not threading.main_thread():
         yield
         return

@@ -1,4 +1,6 @@
-"""`tallystick iso check`: says for each ISO 20022 message in files whether it would be taken, or what is wrong with it. It talks to no node."""
+"""The `tallystick iso check` command, which validates ISO 20022 message files without contacting a
+node.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +17,7 @@ if TYPE_CHECKING:
 
 PIECE_BYTES = 1024 * 1024
 
-app = typer.Typer(no_args_is_help=True, help="ISO 20022 messages.")
+app = typer.Typer(no_args_is_help=True, help="Validate ISO 20022 messages and run the gateway.")
 
 
 @app.callback()
@@ -27,19 +29,23 @@ def _root() -> None:
 def check(
     files: Annotated[
         list[Path],
-        typer.Argument(metavar="FILE...", help="XML files, each with one message or more."),
+        typer.Argument(metavar="FILE...", help="XML files, each containing one or more messages."),
     ],
     schemas: Annotated[
         Path | None,
         typer.Option(
-            metavar="FOLDER", help="A folder of published schemas (*.xsd), which judge as well."
+            metavar="FOLDER",
+            help="Directory of published schemas (*.xsd) to validate against as well.",
         ),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Say for each message whether it would be taken, or name the element, its value and the rule that it breaks.
+    """Check whether ISO 20022 messages would be accepted.
 
-    Exit codes: 0 all would be taken, 1 at least one would not, 2 a file or folder cannot be read.
+    For each error, shows the element, its value and the rule that it violates.
+
+    Exit codes: 0 if all messages are valid, 1 if any is invalid, 2 if a file or directory is
+    unreadable.
     """
     with telling(json):
         judges = None if schemas is None else _schemas_in(schemas)
@@ -69,18 +75,18 @@ def _schemas_in(folder: Path) -> "Schemas":
         if error.name != "lxml":
             raise
         raise BadFile(
-            "schemas need the library lxml, which is not installed", hint=pip_install("iso")
+            "schema validation requires lxml, which is not installed", hint=pip_install("iso")
         ) from None
     found = sorted(each for each in folder.iterdir() if each.suffix.lower() == ".xsd")
     if not found:
         raise BadFile(
-            f"{folder} holds no schema (*.xsd)", hint="ISO 20022 publishes them: iso20022.org."
+            f"{folder} contains no schema (*.xsd)", hint="Download the schemas from iso20022.org."
         )
     try:
         return Schemas((str(each), each.read_bytes()) for each in found)
     except Unreadable as error:
         raise BadFile(
-            error.sentence, hint="Leave only schemas of messages in the folder."
+            error.sentence, hint="Make sure that the directory contains only message schemas."
         ) from None
 
 
@@ -91,7 +97,7 @@ def _pieces(file: Path) -> Iterator[bytes]:
 
 
 def _verdict(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
-    """What is said of a file, as JSON has it."""
+    """Validate one file and return the result as a JSON object."""
     from tallystick.network.iso20022.errors import Unreadable
     from tallystick.network.iso20022.messages import read
 
@@ -136,7 +142,7 @@ def _told(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
 
 
 def _show(document: dict[str, Any]) -> None:
-    """The same for people."""
+    """Print one file's validation result as text."""
     if document["error"]:
         mark = "cannot be read" if document["missing"] else _mark(False)
         typer.echo(f"{harmless(document['file'])} {mark}")
@@ -145,14 +151,17 @@ def _show(document: dict[str, Any]) -> None:
         where = f"{document['file']}, line {message['line']}: {message['name']}"
         typer.echo(f"{harmless(where)} {_mark(message['taken'])}")
         if message["taken"] and message["unknown_to_schemas"]:
-            typer.echo("  No schema in the folder describes it: the built-in checks judged alone.")
+            typer.echo(
+                "  No schema in the directory covers this message; only the built-in checks were "
+                "applied."
+            )
         for fault in message["faults"]:
             typer.echo(f"  {harmless(fault['sentence'])}")
         if message["faults_more"]:
-            typer.echo(f"  … and {message['faults_more']} more faults")
+            typer.echo(f"  … and {message['faults_more']} more errors")
 
 
 def _mark(taken: bool) -> str:
     if taken:
-        return typer.style("would be taken", fg="green")
+        return typer.style("would be accepted", fg="green")
     return typer.style("would be refused", fg="red", bold=True)

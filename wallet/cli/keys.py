@@ -1,4 +1,4 @@
-"""`tallystick keys`: make key files, see what is in them, take a key out."""
+"""The `tallystick keys` commands, which create, list and export key files."""
 
 from pathlib import Path
 from typing import Annotated
@@ -13,42 +13,45 @@ from tallystick.wallet.cli.wallet_factory import read_password
 from tallystick.wallet.errors import BadKeystore
 from tallystick.wallet.keys import keystore
 
-app = typer.Typer(no_args_is_help=True, help="Key files (Ethereum keystore, version 3).")
+app = typer.Typer(no_args_is_help=True, help="Manage key files (Ethereum keystore, version 3).")
 
 
 @app.command()
 def new(
-    path: Annotated[Path, typer.Argument(help="The file to make.")],
+    path: Annotated[Path, typer.Argument(help="Key file to create.")],
     password_file: PasswordFile = None,
     force: Force = False,
     fast: Annotated[
-        bool, typer.Option("--fast", help="Spend little on the password. For tests only.")
+        bool, typer.Option("--fast", help="Use weak key derivation. For tests only.")
     ] = False,
     json: Json = False,
 ) -> None:
-    """Make a new key and keep it in an encrypted file, readable by its owner alone."""
+    """Generate a key and save it in an encrypted file that only its owner can read."""
     from tallystick.wallet.keys.signers import LocalSigner
 
     with telling(json):
         check_writable(path, private=True, replace=force)
         password = read_password(password_file, confirm=True)
         if not password:
-            raise BadKeystore("an empty password protects nothing", hint="Choose a password.")
+            raise BadKeystore("the password must not be empty", hint="Choose a password.")
         signer = LocalSigner.generate()
         document = msgspec.json.encode(signer.to_keystore(password, fast))
         content = msgspec.json.format(document, indent=2) + b"\n"
         write_output(path, content, private=True, replace=force)
         _show({"file": str(path), "public_key": signer.key.hex(), "address": signer.address}, json)
         if not json:
-            typer.echo(f"hint:  An account for it: tallystick account open --as BANK --key {signer.key.hex()}", err=True)  # fmt: skip
+            typer.echo("hint:  To open an account for this key: tallystick account open --as BANK --key " f"{signer.key.hex()}", err=True)  # fmt: skip
 
 
 @app.command("list")
 def list_(
-    folder: Annotated[Path, typer.Argument(help="Folder of key files.")] = Path(),
+    folder: Annotated[Path, typer.Argument(help="Directory of key files.")] = Path(),
     json: Json = False,
 ) -> None:
-    """List the key files of a folder; passwords are not needed, public keys are not shown."""
+    """List the key files in a directory.
+
+    No password is needed. Shows addresses, but not public keys.
+    """
     with telling(json):
         rows = []
         for path in sorted(folder.iterdir()):
@@ -75,15 +78,17 @@ def list_(
 
 @app.command()
 def export(
-    path: Annotated[Path, typer.Argument(help="The key file.")],
+    path: Annotated[Path, typer.Argument(help="Key file.")],
     password_file: PasswordFile = None,
     private: Annotated[
         bool,
-        typer.Option("--private", help="Show the private key itself. Whoever sees it can spend."),
+        typer.Option(
+            "--private", help="Also print the private key. Anyone who sees it can spend your funds."
+        ),
     ] = False,
     json: Json = False,
 ) -> None:
-    """Show a key's public half, or with --private the key itself."""
+    """Print the public key of a key file and, with --private, the private key."""
     from tallystick.wallet.keys.signers import LocalSigner
 
     with telling(json):
@@ -102,7 +107,9 @@ def _show(document: dict[str, str], json: bool) -> None:
 
 
 def _if_keystore(path: Path) -> str | None:
-    """The address of a key file ("" if it names none), None for other JSON files."""
+    """Return the address in a key file ("" if it has none), or None if the file is not a
+    keystore.
+    """
     try:
         document = keystore.load(path)
     except BadKeystore:

@@ -1,4 +1,4 @@
-"""Shows the record of AML limits as a table: what holds, since when, and who signed it."""
+"""Table output for the AML limits record: each limit, when it takes effect, and who signed it."""
 
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 
 
 def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
-    """Print every limit that holds in the next block or waits for a later one, then how to see the signatures."""
+    """Print the limits in force for the next block and those scheduled for later, followed by the
+    commands that show their signatures.
+    """
     from tallystick.network.proofs.governance_records import in_force, limits_in
     from tallystick.wallet.core.change_description import SPAN, Names, written_limit
     from tallystick.wallet.core.tx_builder import Terms

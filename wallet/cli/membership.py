@@ -1,4 +1,6 @@
-"""`tallystick members`: a bank brings its member back under a spare id; the governor lets members leave and join."""
+"""The `tallystick members` commands, with which a bank activates its spare validator id and the
+governor adds or removes validators.
+"""
 
 import json
 from pathlib import Path
@@ -15,30 +17,36 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 CARD_BYTES_MAX = 64 * 1024
-"""A card has about 2,000 bytes."""
+"""Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
 
-app = typer.Typer(
-    no_args_is_help=True, help="Change the members: a bank's spare id, or who leaves and joins."
-)
+app = typer.Typer(no_args_is_help=True, help="Add, remove or replace validators.")
 
 
 @app.command("activate-spare")
 @grouped
 def activate_spare(
-    member: Annotated[int, typer.Option(help="The id that is void from the next epoch on.")],
-    spare: Annotated[int, typer.Option(help="The approved id that takes its place.")],
-    vote_key: Annotated[str, typer.Option(help="64 hex digits, from `node prepare-spare`.")],
-    tls_key_hash: Annotated[str, typer.Option(help="64 hex digits, from the same.")],
+    member: Annotated[int, typer.Option(help="Validator id to retire from the next epoch.")],
+    spare: Annotated[int, typer.Option(help="Pre-approved spare id that replaces it.")],
+    vote_key: Annotated[
+        str, typer.Option(help="Vote key (64 hex digits) from `node prepare-spare`.")
+    ],
+    tls_key_hash: Annotated[
+        str, typer.Option(help="TLS key hash (64 hex digits) from `node prepare-spare`.")
+    ],
     checkpoint_key: Annotated[
         str,
         typer.Option(
-            help="KEY:POSSESSION, from the same. Not needed in a network without checkpoints."
+            help="KEY:POSSESSION from `node prepare-spare`. Not needed if the network has no "
+            "checkpoints."
         ),
     ] = "",
     *,
     sender: Sending,
 ) -> None:
-    """Put one's spare id in the place of one's member. One's root account signs; nobody votes."""
+    """Replace your bank's validator with its spare id.
+
+    Your bank's root account signs. No approval from other banks is needed.
+    """
     from tallystick.wallet.core import tx_builder
     from tallystick.wallet.core.tx_builder import parse_id
 
@@ -64,20 +72,28 @@ def activate_spare(
 @app.command("change")
 @grouped
 def change(
-    leaving: Annotated[list[int] | None, typer.Option(help="Id of a member; once per id.")] = None,
+    leaving: Annotated[
+        list[int] | None, typer.Option(help="Id of a validator to remove. May be repeated.")
+    ] = None,
     joining: Annotated[
         list[str] | None,
         typer.Option(
-            help="The card that `tallystick node prepare` made, or ID:NAME:PARTICIPANT:VOTE_KEY:TLS_KEY_HASH:CHECKPOINT_KEY:POSSESSION; once per member."
+            help="Validator to add: the node descriptor written by `tallystick node prepare`, or "
+            "ID:NAME:PARTICIPANT:VOTE_KEY:TLS_KEY_HASH:CHECKPOINT_KEY:POSSESSION. May be "
+            "repeated."
         ),
     ] = None,
     approve: Annotated[
-        list[str] | None, typer.Option(help="ID:PARTICIPANT of a new spare id; once per id.")
+        list[str] | None,
+        typer.Option(help="New spare id to approve, as ID:PARTICIPANT. May be repeated."),
     ] = None,
     *,
     sender: Sending,
 ) -> None:
-    """Change the members of the next epoch. The root account of the participant that governs signs."""
+    """Change the validator set for the next epoch.
+
+    The governor's root account must sign.
+    """
     from tallystick.network.wire.ids import NodeId, ParticipantId
     from tallystick.network.wire.membership import MemberEntry, SpareEntry
     from tallystick.wallet.core import tx_builder
@@ -108,7 +124,9 @@ def change(
 
 
 def _on_card(text: str) -> str:
-    """What the card of a joining member says about it, if `text` names such a file; else `text`."""
+    """Return the `joining` entry of a node descriptor if `text` is the path of one. Otherwise
+    return `text` unchanged.
+    """
     path = Path(text)
     if not text.endswith(".json") or not path.is_file():
         return text
@@ -118,7 +136,7 @@ def _on_card(text: str) -> str:
     except (OSError, ValueError, KeyError, TypeError):
         said = None
     if not isinstance(said, str):
-        raise typer.BadParameter(f"{text} is not the card of a member that joins")
+        raise typer.BadParameter(f"{text} is not the node descriptor of a joining validator")
     return said
 
 
@@ -149,5 +167,5 @@ def _checkpoint_key(member: int, key: str, possession: str) -> "CheckpointKey":
 def _split(text: str, count: int) -> list[str]:
     parts = text.split(":")
     if len(parts) != count or not all(parts):
-        raise typer.BadParameter(f"{text!r} wants {count} parts with colons between them")
+        raise typer.BadParameter(f"{text!r} must have {count} colon-separated parts")
     return parts

@@ -1,4 +1,6 @@
-"""`tallystick receipt verify` of a message with its proof: each check, and which payment the message was for."""
+"""Output of `tallystick receipt verify` for an ISO 20022 message proof: each check, and the payment
+that the message belongs to.
+"""
 
 import typer
 
@@ -12,7 +14,9 @@ from tallystick.wallet.cli.verification_output import check_documents, show_chec
 def verify_saved_message(
     content: bytes, verifier: Verifier, expected: ExpectedPayment, json: bool
 ) -> int:
-    """Print the verdict; the exit code. `Refused` for what cannot be read."""
+    """Verify a message proof, print the result and return the exit code. Raises `Refused` if the
+    proof is malformed.
+    """
     proof = proof_from_bytes(content)
     verdict = verifier.expected(verify_message(verifier, proof), expected)
     document = proof.document.decode()
@@ -26,7 +30,7 @@ def verify_saved_message(
     if payment is None:
         typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
         return verdict.exit_code
-    typer.secho("VERIFIED: this message is the payment's", fg="green", bold=True)
+    typer.secho("VERIFIED: this message belongs to the payment", fg="green", bold=True)
     show_pairs(
         {
             "payment": payment.id.hex(),

@@ -1,14 +1,15 @@
-"""Options that several commands take are written once, as the parameters of a function that makes one value of them.
+"""Reusable groups of command options, each declared as the parameters of a function that combines
+them into one value.
 
     def _reader(network: Network = HERE, name: As = "") -> Who: ...
-
     Reader = Annotated[Who, Group(_reader)]
 
     @app.command()
     @grouped
     def status(reader: Reader, json: Json = False) -> None: ...
 
-On the command line `status` has --network, --as and --json. Which options there are is not said here (`options`, `submission`).
+On the command line, `status` then accepts --network, --as and --json. The groups themselves are
+defined in `options` and `submission`.
 """
 
 from collections.abc import Callable
@@ -20,14 +21,18 @@ T = TypeVar("T")
 
 
 class Group(Generic[T]):
-    """Marks the type of a parameter that stands for all parameters of `make`; `make` may have such parameters itself."""
+    """Annotation that expands a parameter into all the parameters of `make`. Groups can be
+    nested.
+    """
 
     def __init__(self, make: Callable[..., T]) -> None:
         self.make = grouped(make)
 
 
 def grouped(command: Callable[..., T]) -> Callable[..., T]:
-    """The same function with each group's options in the place of its parameter, as typer reads them. To be called by name only."""
+    """Decorate a command so that Typer sees each option group as individual options. The result
+    accepts keyword arguments only.
+    """
     own = signature(command, eval_str=True).parameters.values()
     makers = {each.name: _maker(each) for each in own}
     groups = {name: make for name, make in makers.items() if make is not None}
@@ -49,6 +54,8 @@ def grouped(command: Callable[..., T]) -> Callable[..., T]:
 
 
 def _maker(parameter: Parameter) -> Callable[..., Any] | None:
-    """What makes the parameter's value, None if it is an ordinary one."""
+    """Return the factory function of an option group parameter, or None for an ordinary
+    parameter.
+    """
     marks = getattr(parameter.annotation, "__metadata__", ())
     return next((each.make for each in marks if isinstance(each, Group)), None)

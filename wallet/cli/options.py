@@ -1,6 +1,7 @@
-"""The options that several commands take, each written once. Most also come from the environment.
+"""Options shared by several commands. Most can also be set through environment variables.
 
-`Payer`, `Holder` and `Reader` are groups of them (see `option_groups`): a command gets what was said as one `Who`.
+`Payer`, `Holder` and `Reader` are option groups (see `option_groups`) that a command receives as a
+single `Who`.
 """
 
 from pathlib import Path
@@ -13,22 +14,24 @@ from tallystick.wallet.cli.wallet_factory import Who
 
 
 def _plain_amount(text: str) -> str:
-    """The text. A wrong command line if it has the separators of spreadsheets, which say different things in different countries."""
+    """Return `text`, or raise a usage error if it contains a comma, apostrophe or space. The
+    meaning of these separators depends on the locale.
+    """
     if any(each in text for each in ",'’ \u00a0\u202f"):
         raise typer.BadParameter(
-            f"{text!r}: type the amount with a point before the decimals and nothing between the thousands, such as 1000.00"
+            f"{text!r}: use a decimal point and no thousands separators, such as 1000.00"
         )
     return text
 
 
-Amount = Annotated[str, typer.Argument(help="Such as 4.00.", callback=_plain_amount)]
+Amount = Annotated[str, typer.Argument(help="Amount, such as 4.00.", callback=_plain_amount)]
 Network = Annotated[
     Path,
     typer.Option(
         "--network",
         "-n",
         envvar="TALLYSTICK_NETWORK",
-        help="network.json, or the folder that holds it.",
+        help="Path of network.json or its directory.",
     ),
 ]
 As = Annotated[
@@ -36,19 +39,19 @@ As = Annotated[
     typer.Option(
         "--as",
         envvar="TALLYSTICK_AS",
-        help="Participant whose keystore and token lie in the network's folder.",
+        help="Act as this participant, using its keystore and token from the network directory.",
     ),
 ]
 Keystore = Annotated[
     Path | None,
-    typer.Option("--keystore", "-k", envvar="TALLYSTICK_KEYSTORE", help="The key's file."),
+    typer.Option("--keystore", "-k", envvar="TALLYSTICK_KEYSTORE", help="Keystore file."),
 ]
 PasswordFile = Annotated[
     Path | None,
     typer.Option(
         "--password-file",
         envvar="TALLYSTICK_PASSWORD_FILE",
-        help="Asked for on the terminal if absent.",
+        help="File containing the keystore password. If omitted, you are prompted.",
     ),
 ]
 TokenFile = Annotated[
@@ -57,7 +60,8 @@ TokenFile = Annotated[
         "--token-file",
         "-t",
         envvar="TALLYSTICK_TOKEN_FILE",
-        help="The API's bearer token, or a .toml file that says which issuer gives it to this app.",
+        help="File containing the API bearer token, or a .toml file with the settings for "
+        "obtaining one from an identity provider.",
     ),
 ]
 Account = Annotated[
@@ -66,7 +70,8 @@ Account = Annotated[
         "--account",
         "-a",
         envvar="TALLYSTICK_ACCOUNT",
-        help="Whose keys sign, and who pays: 40 hex digits; default: the participant whose root key of genesis it is.",
+        help="Account that signs and pays (40 hex digits). Defaults to the root account that the "
+        "key belongs to in the genesis file.",
     ),
 ]
 Approvals = Annotated[
@@ -74,13 +79,14 @@ Approvals = Annotated[
     typer.Option(
         "--approvals",
         metavar="FILE",
-        help="Sign and send nothing: write a request to this file, for an account that several people sign for (see `approval`).",
+        help="Write the transaction to this approval file instead of signing and sending it. For "
+        "accounts that require several signatures (see `approval`).",
     ),
 ]
 TransactionId = Annotated[
-    str, typer.Option("--id", help="Hex, UETR or reference; random if absent.")
+    str, typer.Option("--id", help="Idempotency key: hex, UETR or reference. Random if omitted.")
 ]
-Out = Annotated[Path | None, typer.Option("--out", "-o", help="Keep the proof in this file.")]
+Out = Annotated[Path | None, typer.Option("--out", "-o", help="Save the proof to this file.")]
 Force = Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")]
 GenesisFile = Annotated[
     Path,
@@ -88,16 +94,20 @@ GenesisFile = Annotated[
         "--genesis", "-g", envvar="TALLYSTICK_GENESIS", help="The network's genesis file."
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document for machines.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 Timeout = Annotated[
     float | None,
     typer.Option(
-        "--timeout", min=0.0, help="Seconds to wait for an end; the deadline ends it anyway."
+        "--timeout",
+        min=0.0,
+        help="Seconds to wait for the outcome. Waiting always stops at the transaction's deadline.",
     ),
 ]
 
 TIMEOUT_S = 60.0
-"""For one payment at a terminal: a view change takes seconds, and whoever waits longer may ask again."""
+"""Default timeout for a single payment. A view change takes only seconds, and the user can query
+the outcome again later.
+"""
 
 HERE = Path("network.json")
 GENESIS_HERE = Path("genesis.json")
@@ -131,8 +141,10 @@ def _reader(network: Network = HERE, name: As = "", token_file: TokenFile = None
 
 
 Payer = Annotated[Who, Group(_payer)]
-"""Who signs and sends."""
+"""Option group for commands that sign and send a transaction."""
 Holder = Annotated[Who, Group(_holder)]
-"""Whose account is read. The key says which one, if no account is named."""
+"""Option group for commands that read an account. If no account is given, it is derived from the
+key.
+"""
 Reader = Annotated[Who, Group(_reader)]
-"""Who asks; needs no key."""
+"""Option group for read-only commands that need no key."""

@@ -1,4 +1,4 @@
-"""What a command prints of a transaction's outcome, and which exit code it has."""
+"""Text and JSON output for transaction outcomes, and their exit codes."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -39,13 +39,15 @@ from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import HINTS
 
 OLD_HINT: Final = (
-    "This is what became of an earlier try, and nothing was sent now. An id counts once: mend the cause, then run the command with a new --id,"
-    " or without one."
+    "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
+    "once. Fix the cause, then run the command with a new --id or without one."
 )
 
 
 def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
-    """An outcome as JSON: names, where it stands, and what the rules found (amounts as decimal text)."""
+    """Convert an outcome to a JSON object with its identifiers, block and rule findings. Amounts
+    are decimal strings.
+    """
     reference = outcome.reference
     document: dict[str, Any] = {
         "outcome": type(outcome).__name__.lower(),
@@ -84,7 +86,11 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
 
 
 def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
-    """Who pays how much to whom: a proof that verifies may be of another payment than its reader thinks."""
+    """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
+
+    These are always shown, because a valid proof may concern a different payment than the user
+    expects.
+    """
     if (kind := later_kind(raw)) is not None:
         return {"unknown_kind": kind}
     signed = decode(raw)
@@ -141,7 +147,7 @@ def _place(outcome: ReceiptOutcome) -> dict[str, Any]:
 
 
 def finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str, Any]:
-    """What a rule saw and decided, as JSON, with amounts as decimal text."""
+    """Convert an AML rule finding to a JSON object, with amounts as decimal strings."""
     return {
         "rule": finding.rule,
         "version": finding.version,
@@ -163,7 +169,7 @@ def exit_of(outcome: Outcome) -> int:
 
 
 def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
-    """Print an outcome, and leave with its code unless it settled."""
+    """Print an outcome. Unless it is settled, exit with the corresponding code."""
     document = outcome_document(outcome, terms)
     if json:
         show_json(document)
@@ -195,7 +201,7 @@ def _say(document: dict[str, Any]) -> None:
 
 
 def show_details(document: dict[str, Any]) -> None:
-    """Which payment it is, where it stands, and what the rules found."""
+    """Print a transaction's details, block and rule findings from its outcome document."""
     height, asset = document.get("height"), document.get("asset", "")
     show_pairs(
         {
@@ -222,7 +228,11 @@ def show_details(document: dict[str, Any]) -> None:
 
 
 def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
-    """Return what rule R28 saw and decided, as JSON. None if it did not run, or if the receipt has no findings: nodes give a customer none."""
+    """Return the fraud score finding (rule R28) as a JSON object.
+
+    Return None if the rule did not run or the receipt has no findings. Nodes omit findings from
+    customers' receipts.
+    """
     shown = receipt.findings if isinstance(receipt, Receipt2) else None
     for each in () if shown is None else shown.findings:
         if each.rule == FRAUD_SCORE:
@@ -236,16 +246,20 @@ def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
 
 
 def score_line(found: Mapping[str, Any]) -> str:
-    """Return a `score_document` in words: `R28 HOLD    a fraud score of 85.5 %; 80 % or more is high`."""
+    """Format a `score_document`, such as `R28 HOLD    a fraud score of 85.5 %; 80 % or more is
+    high`.
+    """
     saw = f"a fraud score of {found['score']}" if found["score"] else "no fraud score"
     return f"{found['rule']} {found['decision']:6}  {saw}; {found['high_from']} or more is high"
 
 
 def finding_line(finding: Mapping[str, Any], asset: str) -> str:
-    """What a rule saw, in words: `R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 may still leave`."""
+    """Format a rule finding as one line of text, with the observed amount, the limit and any
+    remaining headroom.
+    """
     rule = finding["rule"]
-    about = SPAN.get(int(rule[1:]), f"by version {finding['version']} of this rule")
+    about = SPAN.get(int(rule[1:]), f"under version {finding['version']} of this rule")
     saw = f"{finding['observed']} {asset} {about}; the limit is {finding['threshold']}"
-    # Of a limit for one payment nothing is used up.
-    left = f", and {finding['headroom']} may still leave" if rule == Bound.ROLLING.value else ""
+    # A per-payment limit is not used up, so it has no remaining headroom.
+    left = f", and {finding['headroom']} can still be sent" if rule == Bound.ROLLING.value else ""
     return f"{rule} {finding['decision']:6}  {saw}{left}"

@@ -1,6 +1,7 @@
-"""What every command prints: words and tables for people, one JSON document for machines, errors that say what to do.
+"""Shared CLI output: text, tables, JSON, error messages and exit codes.
 
-Not here: what an outcome looks like (`outcome_output`), and a verdict (`verification_output`).
+`outcome_output` formats transaction outcomes, and `verification_output` formats verification
+results.
 """
 
 import errno
@@ -42,25 +43,25 @@ from tallystick.wallet.errors import (
 
 DONE, NO, USAGE, NOT_FINAL, REFUSED, UNREACHABLE, UNTRUSTED = range(7)
 INTERRUPTED = 130
-"""Exit codes, see the package."""
+"""Exit codes. The package docstring describes them."""
 
 WIDTH_MAX = 10_000
-"""Characters in a line of a table."""
+"""Maximum table width in characters."""
 
 PATH_HINTS = {
-    errno.ENOENT: "Check the path: its folder must exist.",
-    errno.EACCES: "Ask whoever owns it for the right to it, or name another path.",
-    errno.EPERM: "Ask whoever owns it for the right to it, or name another path.",
-    errno.EISDIR: "It is a folder: name a file.",
-    errno.ENOTDIR: "A part of the path is a file: name a folder there.",
-    errno.EROFS: "Nothing can be written there: name another path.",
-    errno.ENOSPC: "The disk is full: make room, or name another path.",
+    errno.ENOENT: "Check the path. Its directory must exist.",
+    errno.EACCES: "Ask its owner for access, or choose another path.",
+    errno.EPERM: "Ask its owner for access, or choose another path.",
+    errno.EISDIR: "The path is a directory. Specify a file.",
+    errno.ENOTDIR: "Part of the path is a file, not a directory. Check the path.",
+    errno.EROFS: "The file system is read-only. Choose another path.",
+    errno.ENOSPC: "The disk is full. Free some space, or choose another path.",
 }
-"""Hints for errors of paths, by error number."""
+"""Hints for file system errors, by errno."""
 
 
 def is_somebody_there() -> bool:
-    """Whether a person can be asked."""
+    """Return whether the command runs in an interactive terminal and can prompt the user."""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -80,10 +81,11 @@ def exit_code_of(error: WalletError) -> int:
 
 @contextmanager
 def telling(json: bool) -> Iterator[None]:
-    """Turn errors into a message (or JSON) and an exit code. Printing never fails. Every command of the wallet runs in this.
+    """Convert errors in a wallet command to a message (or JSON) and an exit code.
 
-    After something was handed over to a node, the exit code is that of the outcome, or `NOT_FINAL` while there is none, whatever
-    happens to the command itself.
+    Every wallet command runs in this context, in which printing never raises. Once a transaction
+    has been sent, the exit code is that of its outcome, or `NOT_FINAL` if that is unknown, even if
+    the command itself fails.
     """
     HANDOVER.clear()
     with safe_output() as output:
@@ -109,15 +111,15 @@ def telling(json: bool) -> Iterator[None]:
 
 
 def _tell(error: BaseException, json: bool) -> NoReturn:
-    """Exit with the message of an expected error. Any other is a bug and is raised again."""
+    """Print an expected error and exit. Any other exception is a bug and is re-raised."""
     match error:
         case Refused():
             fail(from_refused(error), json, USAGE)
         case WalletError():
             fail(error, json)
         case FileExistsError():
-            sentence = f"{error.filename2 or error.filename} exists already"
-            fail(BadFile(sentence, hint="Choose another name, or say --force."), json)
+            sentence = f"{error.filename2 or error.filename} already exists"
+            fail(BadFile(sentence, hint="Choose another name, or pass --force."), json)
         case OSError():
             fail(bad_path(error), json)
         case KeyboardInterrupt() if HANDOVER.again:
@@ -128,20 +130,22 @@ def _tell(error: BaseException, json: bool) -> NoReturn:
 
 
 def bad_path(error: OSError) -> BadFile:
-    """The system's error about a path, as a `BadFile` with a hint."""
+    """Convert an `OSError` to a `BadFile` with a hint."""
     where = f"{error.filename}: " if error.filename else ""
     return BadFile(f"{where}{error.strerror or error}", hint=PATH_HINTS.get(error.errno or 0, ""))
 
 
 def _would_mislead(error: BaseException) -> bool:
-    """Whether the error's own exit code would say that nothing was sent, or that it was refused, without a node's word for it."""
+    """Return whether the error's usual exit code would imply that nothing was sent or accepted,
+    although no node has said so.
+    """
     if isinstance(error, WalletError) and not isinstance(error, Refused):
         return type(error) is WalletError or exit_code_of(error) == USAGE
     return True
 
 
 def _accident(error: BaseException) -> WalletError:
-    """What to say of an accident after something was handed over."""
+    """Build the error to report when a command fails after sending a transaction."""
     if isinstance(error, KeyboardInterrupt):
         what = "Interrupted."
     elif isinstance(error, OSError):
@@ -151,11 +155,11 @@ def _accident(error: BaseException) -> WalletError:
     else:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         place = f"{Path(frame.filename).name}, line {frame.lineno}"
-        what = f"A fault of this program ({type(error).__name__}: {error}; {place})."
+        what = f"Internal error ({type(error).__name__}: {error}; {place})."
     ends = {DONE: "It has settled.", NO: "It will not settle."}
     end = ends.get(-1 if HANDOVER.exit_code is None else HANDOVER.exit_code)
     reference = HANDOVER.one
-    ask = "Ask what became of it"
+    ask = "Look up its outcome"
     if reference is not None:
         ask += f": tallystick receipt show {reference.account.hex()} {reference.id.hex()}"
     hint = " ".join(each for each in (f"{ask}.", HANDOVER.again) if each)
@@ -167,13 +171,15 @@ def _accident(error: BaseException) -> WalletError:
 
 
 def _tell_lost(output: SafeStream) -> bool:
-    """Warn that what was printed did not arrive, unless its reader went away on purpose. Returns whether it warned."""
+    """Warn if writing to standard output failed, unless the reader closed the pipe. Return whether
+    a warning was printed.
+    """
     if output.lost is None or output.reader_left:
         return False
     why = getattr(output.lost, "strerror", None) or output.lost
     typer.secho(f"warning: standard output: {why}", fg="yellow", err=True)
     if reference := HANDOVER.one:
-        typer.echo("         The exit code is the outcome of this transaction:", err=True)
+        typer.echo("         The exit code reflects the outcome of this transaction:", err=True)
         _tell_names(reference)
     return True
 
@@ -184,12 +190,17 @@ def _tell_names(reference: Reference) -> None:
 
 
 def names_of(reference: Reference) -> dict[str, str]:
-    """Account, id and digest of a transaction, as hex."""
+    """Return a transaction's account, id and digest as hex strings."""
     return {name: getattr(reference, name).hex() for name in ("account", "id", "digest")}
 
 
-def fail(error: WalletError, json: bool, exit_code: int | None = None) -> NoReturn:
-    """Print one error and leave."""
+def fail(
+    error: WalletError,
+    json: bool,
+    exit_code: int | None = None,
+    progress: Mapping[str, object] | None = None,
+) -> NoReturn:
+    """Print an error as text or JSON, and exit. `progress` adds top-level keys to the JSON."""
     names = {} if error.reference is None else names_of(error.reference)
     if json:
         document: dict[str, Any] = {
@@ -202,7 +213,7 @@ def fail(error: WalletError, json: bool, exit_code: int | None = None) -> NoRetu
             document["retryable"] = error.retryable
         if error.request_id:
             document["request_id"] = error.request_id
-        show_json({"error": document})
+        show_json({"error": document, **(progress or {})})
     else:
         typer.secho(f"error: {harmless(error.sentence)}", fg="red", err=True)
         if error.reference is not None:
@@ -213,7 +224,8 @@ def fail(error: WalletError, json: bool, exit_code: int | None = None) -> NoRetu
             typer.echo(f"hint:  {error.hint}", err=True)
         if names and isinstance(error, NotAccepted | Denied | Untrusted):
             typer.echo(
-                "hint:  To try again, use the same id: then only one of the two can settle.",
+                "hint:  If you retry, use the same id, so that only one of the two attempts "
+                "can settle.",
                 err=True,
             )
     raise typer.Exit(exit_code_of(error) if exit_code is None else exit_code)
@@ -224,13 +236,13 @@ def show_json(document: object) -> None:
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
     try:
         text.encode(encoding)
-    except UnicodeEncodeError:  # as in the locale C: then JSON's own escapes say it
+    except UnicodeEncodeError:  # for example in the C locale; fall back to JSON escapes
         text = json.dumps(json.loads(text), indent=2)
     sys.stdout.write(text + "\n")
 
 
 def show_pairs(pairs: Mapping[str, object]) -> None:
-    """Names and values, one line each, aligned; empty values are left out."""
+    """Print aligned name-value pairs, one per line, omitting empty values."""
     width = max((len(name) for name in pairs), default=0)
     for name, value in pairs.items():
         if value is not None and value != "":
@@ -238,7 +250,9 @@ def show_pairs(pairs: Mapping[str, object]) -> None:
 
 
 def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = "") -> None:
-    """A line for each row; in a window that is too narrow, a line for each cell. Nothing is ever cut off."""
+    """Print a table without truncating anything. If the terminal is too narrow, print one cell per
+    line instead.
+    """
     from rich.box import SIMPLE_HEAD
     from rich.console import Console
     from rich.table import Table
@@ -248,7 +262,7 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
         title=title or None,
         title_justify="left",
         header_style="bold",
-        box=SIMPLE_HEAD,  # no frame: nine columns fit a terminal of 80
+        box=SIMPLE_HEAD,  # no borders, so that nine columns fit in 80 characters
         padding=(0, 1, 0, 0),
         pad_edge=False,
         show_edge=False,
@@ -256,12 +270,12 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
     for number, column in enumerate(columns, start=1):
         table.add_column(column, overflow="fold", no_wrap=number < len(columns))
     for row in rows:
-        table.add_row(*(Text(harmless(cell)) for cell in row))  # Text: no cell is markup
+        table.add_row(*(Text(harmless(cell)) for cell in row))  # Text disables Rich markup
     console = Console()
     width = console.measure(table, options=console.options.update(max_width=WIDTH_MAX))
     if width.minimum <= console.width:
         console.print(table)
-    elif not console.is_terminal:  # a file or another program, which has no width
+    elif not console.is_terminal:  # a file or pipe has no width limit
         Console(width=width.maximum).print(table)
     else:
         for number, row in enumerate(rows):
@@ -270,7 +284,11 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
 
 
 def harmless(value: object) -> str:
-    """The value as text whose control characters are escaped, since it may come from a node. Spaces and joiners of every script stay."""
+    """Convert a value to text with control characters escaped, because it may come from an
+    untrusted node.
+
+    Unicode spaces and joiners are preserved.
+    """
     text = str(value)
     if text.isprintable():
         return text
@@ -283,6 +301,6 @@ def harmless(value: object) -> str:
 
 
 def moment(time_ms: int) -> str:
-    """A time for people, UTC, to the millisecond."""
+    """Format a timestamp as UTC with millisecond precision."""
     text = datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S")
     return f"{text}.{time_ms % 1_000:03}Z"

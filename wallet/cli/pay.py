@@ -1,4 +1,6 @@
-"""`tallystick pay`: one payment from the command line, or a whole file of them (`payment_file.command`)."""
+"""The `tallystick pay` command, which sends a single payment, pays a payment request, or pays a
+payment file.
+"""
 
 import os
 from dataclasses import replace
@@ -30,66 +32,75 @@ def pay(
     creditor: Annotated[
         str,
         typer.Argument(
-            help="Receiving account, 40 hex digits; or a payment request's text, link or file."
+            help="Payee's account (40 hex digits), or a payment request as text, a link or a file."
         ),
     ] = "",
     amount: Amount = "",
-    asset: Annotated[str, typer.Argument(help="Such as USD.")] = "",
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")] = "",
     *,
     job: FileOptions,
     id_: Annotated[
-        str, typer.Option("--id", help="Hex, UETR or reference; the same id never pays twice.")
+        str,
+        typer.Option(
+            "--id", help="Idempotency key: hex, UETR or reference. The same id is never paid twice."
+        ),
     ] = "",
     valid_for: Annotated[
         int | None,
         typer.Option(
-            min=1, help="Seconds in which it may be ordered; 600, or what the network allows."
+            min=1,
+            help="Seconds within which the payment must be ordered. Defaults to 600, or the "
+            "network's maximum if that is lower.",
         ),
     ] = None,
     keep: Annotated[
         Path | None,
         typer.Option(
-            help="Add what was signed to this file before it is sent: `receipt absent` needs it, should it be lost."
+            help="Append the signed transaction to this file before sending it. `receipt absent` "
+            "needs it if the payment is lost."
         ),
     ] = None,
     may_wait: Annotated[
         bool,
         typer.Option(
             "--may-wait",
-            help="Where a rule objects, let the payment wait for a person of the payer's bank, with its money set aside.",
+            help="If an AML rule objects, hold the payment for manual review by the payer's bank, "
+            "with its funds reserved.",
         ),
     ] = False,
     wait: Annotated[
-        Literal["received", "accepted", "final"], typer.Option(help="Wait for what.")
+        Literal["received", "accepted", "final"], typer.Option(help="Stage to wait for.")
     ] = "final",
     yes: Annotated[
-        bool, typer.Option("--yes", help="Pay a request without asking whether its payee is right.")
+        bool, typer.Option("--yes", help="Pay a payment request without confirming the payee.")
     ] = False,
     who: Payer,
     timeout: Timeout = None,
     json: Json = False,
 ) -> None:
-    """Pay, and verify the receipt before saying so.
+    """Send a payment and verify its receipt.
 
     \b
-    tallystick pay CREDITOR AMOUNT ASSET --as bank-a
-    tallystick pay TALLYSTICK:… --as bank-a
-    tallystick pay --file payments.csv --as bank-a
+      tallystick pay CREDITOR AMOUNT ASSET --as bank-a
+      tallystick pay TALLYSTICK:… --as bank-a
+      tallystick pay --file payments.csv --as bank-a
 
     \b
     Exit codes:
       0 settled
       1 rejected or expired, with a receipt
-      2 the command line or a file is wrong; nothing was sent
-      3 not known yet: ask again by the same id, never pay again
+      2 invalid command line or file; nothing was sent
+      3 not final yet: retry with the same id, never with a new one
       4 refused before ordering: there is no receipt
       5 no node could be reached
-      6 a node's evidence does not verify
+      6 a node returned an invalid proof
       130 interrupted before anything was sent
     """
     if job is not None:
         if creditor or amount or asset or id_ or who.approvals:
-            raise typer.BadParameter("either a file, or CREDITOR AMOUNT ASSET (and --approvals)")
+            raise typer.BadParameter(
+                "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id or --approvals"
+            )
         if keep or wait != "final":
             raise typer.BadParameter(
                 "--keep and --wait do not apply to --file, which has its own journal; remove them"
@@ -100,11 +111,14 @@ def pay(
         return
     if _is_request(creditor, asset):
         if asset or keep or valid_for or wait != "final" or who.approvals:
-            raise typer.BadParameter("a request says all but an open AMOUNT")
+            raise typer.BadParameter(
+                "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
+                "--approvals"
+            )
         _pay_request(who, creditor, amount, id_, timeout, json, ask=not yes, may_wait=may_wait)
         return
     if not (creditor and amount and asset):
-        raise typer.BadParameter("CREDITOR, AMOUNT and ASSET are needed, or --file")
+        raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
     sender = Sender(who, named(id_), TIMEOUT_S if timeout is None else timeout, json)
 
     async def call(wallet: "Wallet") -> "Outcome":
@@ -133,7 +147,9 @@ def pay(
 
 
 def _is_request(creditor: str, asset: str) -> bool:
-    """Return whether the first word is a request's text or link, or a file that may hold one."""
+    """Return whether the first argument is a payment request's text or link, or a file that may
+    contain one.
+    """
     return ":" in creditor or "%3A" in creditor.upper() or (not asset and os.path.isfile(creditor))  # noqa: PTH113  # never raises
 
 
@@ -148,10 +164,14 @@ def _pay_request(
     ask: bool,
     may_wait: bool,
 ) -> None:
-    """Pay what somebody asks for. The same command again tries again after a rejection, and pays nothing after a payment; of a
-    request that may be paid several times, only with the same `id_`.
+    """Pay a payment request.
 
-    `ask`: at a terminal, whether the payee is right. A thief may have a badge, too, with his own name."""
+    Rerunning the command retries after a rejection, and pays nothing if the request is already
+    paid. For a reusable request, this holds only with the same `id_`.
+
+    With `ask`, prompt the user to confirm the payee, because a fraudster can have a valid payee
+    credential in their own name.
+    """
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
@@ -175,7 +195,7 @@ def _pay_request(
                 asked, amount or None, id=chosen or None, timeout_s=timeout_s, may_wait=may_wait
             )
         except WalletError as error:
-            if error.reference is not None:  # its id is the attempt's, and no --id
+            if error.reference is not None:  # the attempt's id cannot be passed as --id
                 error.hint = f"{error.hint} {HANDOVER.again}".strip()
             raise
 

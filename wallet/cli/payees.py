@@ -1,7 +1,8 @@
-"""`tallystick payees`: the bank's directory, by which payment files name payees by name, by IBAN, or by bank and account number.
+"""The `tallystick payees` commands, which manage the bank's payee directory.
 
-The books keep it, and say who has changed what and when. Not here: what is right about a payee (the books say), how a payment file uses
-the directory (`payment_file.payee_lookup`).
+The directory lets payment files identify payees by name, IBAN, or bank and account number. The
+books service stores and validates the entries, and records who changed what and when.
+`payment_file.payee_lookup` resolves the payees of a payment file.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -26,18 +27,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 SHOWN_MAX: Final = 50
-"""Faults on a terminal; --json gives all."""
+"""Maximum number of errors printed to a terminal. --json lists all of them."""
 _COLUMNS: Final = ("name", "IBAN or number", "bank", "account", "since", "by")
 
-app = typer.Typer(no_args_is_help=True, help="Your bank's directory of payees.")
+app = typer.Typer(no_args_is_help=True, help="Manage your bank's payee directory.")
 
 Text = Annotated[
-    str, typer.Argument(help="A name, an IBAN, or a BIC and a number: 'DEUTDEFF 1234567'.")
+    str, typer.Argument(help="Name, IBAN, or BIC and account number, such as 'DEUTDEFF 1234567'.")
 ]
 Replace = Annotated[
     bool,
     typer.Option(
-        "--replace", help="End what the directory has under the same IBAN, number or name."
+        "--replace", help="Replace any existing entry with the same IBAN, account number or name."
     ),
 ]
 
@@ -55,12 +56,15 @@ def list_(
     text: Text = "",
     *,
     ended: Annotated[
-        bool, typer.Option("--all", help="Also what was replaced or removed, by whom and when.")
+        bool,
+        typer.Option(
+            "--all", help="Include replaced and removed entries, with who ended them and when."
+        ),
     ] = False,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """The payees of your bank, the newest first, or whom a text means."""
+    """List your bank's payees, newest first, or look one up."""
 
     async def call(payees: "Payees") -> "Sequence[KnownPayee]":
         if text:
@@ -82,21 +86,29 @@ def list_(
 @app.command()
 @grouped
 def add(
-    payee: Annotated[str, typer.Argument(metavar="NAME", help="As your payment files name him.")],
-    account: Annotated[str, typer.Argument(help="Where he is paid: 40 hex digits.")],
+    payee: Annotated[
+        str, typer.Argument(metavar="NAME", help="Payee's name, as used in your payment files.")
+    ],
+    account: Annotated[str, typer.Argument(help="Payee's ledger account (40 hex digits).")],
     *,
-    iban: Annotated[str, typer.Option("--iban", help="His IBAN.")] = "",
+    iban: Annotated[str, typer.Option("--iban", help="Payee's IBAN.")] = "",
     bic: Annotated[
-        str, typer.Option("--bic", help="His bank. Alone: this is that bank's own account.")
+        str,
+        typer.Option(
+            "--bic",
+            help="BIC of the payee's bank. Without --iban or --number, the entry is that bank's own "
+            "account.",
+        ),
     ] = "",
     number: Annotated[
-        str, typer.Option("--number", help="Of his account there, if it has no IBAN.")
+        str,
+        typer.Option("--number", help="Payee's account number at that bank, if there is no IBAN."),
     ] = "",
     replace: Replace = False,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Put one payee into the directory."""
+    """Add a payee to the directory."""
     typed = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
 
     async def call(payees: "Payees") -> "AddedPayees":
@@ -107,7 +119,7 @@ def add(
         if done.wrong:
             said = "; ".join(f"{each.field}: {each.sentence}" for each in done.wrong)
             raise BadFile(
-                said, hint="Nothing was changed. --replace ends an entry that is in the way."
+                said, hint="Nothing was changed. Use --replace to replace a conflicting entry."
             )
         _show_added(done, json)
 
@@ -115,7 +127,7 @@ def add(
 @app.command()
 @grouped
 def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
-    """Remove a payee from the directory. Lists of past payments go on naming him."""
+    """Remove a payee from the directory. Past payments still show the payee's name."""
 
     async def call(payees: "Payees") -> "KnownPayee":
         found = (await payees.find([payee]))[payee].payees
@@ -123,7 +135,9 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
             raise NotFound(f"the directory has no payee {payee!r}", hint="tallystick payees list")
         if len(found) > 1:
             several = ", ".join(each.own or each.party.account for each in found)
-            raise BadFile(f"{payee!r} may be each of {several}", hint="Name one of these.")
+            raise BadFile(
+                f"{payee!r} matches several payees: {several}", hint="Specify one of them."
+            )
         await payees.remove(found[0].id)
         return found[0]
 
@@ -141,13 +155,15 @@ def import_(
     file: Annotated[
         Path,
         typer.Argument(
-            help="CSV, xlsx or ods with the columns name, account, and iban, or bic and number."
+            help="CSV, xlsx or ods file with the columns name, account, and either iban or bic and "
+            "number."
         ),
     ],
     *,
     replace: Replace = False,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Say what would come of it, and change nothing.")
+        bool,
+        typer.Option("--dry-run", help="Show what would be imported, without changing anything."),
     ] = False,
     encoding: Annotated[
         str,
@@ -158,7 +174,11 @@ def import_(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Put all payees of a file into the directory, or, if anything in it is wrong, none. Running it again adds nothing twice."""
+    """Import payees from a file.
+
+    If any line is invalid, nothing is imported. Importing the same file again creates no
+    duplicates.
+    """
     from tallystick.wallet.core.payee_file import parse_payees
     from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 
@@ -168,9 +188,11 @@ def import_(
         for warning in payees.warnings:
             typer.secho(harmless(f"{file}: {warning}"), fg="yellow", err=True)
         if payees.others and not json:
-            typer.secho(f"passed over: {harmless(', '.join(payees.others))}", fg="yellow", err=True)
+            typer.secho(
+                f"ignored columns: {harmless(', '.join(payees.others))}", fg="yellow", err=True
+            )
         if not payees.lines:
-            raise BadFile(f"{file}: there are no payees below the line that names the columns", hint="Nothing was changed.")  # fmt: skip
+            raise BadFile(f"{file}: there are no payees below the header row", hint="Nothing was changed.")  # fmt: skip
         typed = [line.texts for line in payees.lines]
 
         async def call(directory: "Payees") -> "AddedPayees":
@@ -182,7 +204,7 @@ def import_(
 
 
 def _faults(payees: "PayeeFile", done: "AddedPayees") -> "Sequence[Fault]":
-    """What the books find wrong, by the cells that it stands in."""
+    """Map the books service's validation errors to the cells of the file."""
     return [
         payees.fault(payees.lines[each.place].line, each.field, each.sentence)
         for each in done.wrong
@@ -193,11 +215,11 @@ def _stop_at(file: Path, faults: "Sequence[Fault]", json: bool) -> None:
     if not faults:
         return
     if json:
-        sentence = f"{file}: {len(faults)} fault{'s' * (len(faults) != 1)}; nothing was changed"
+        sentence = f"{file}: {len(faults)} error{'s' * (len(faults) != 1)}; nothing was changed"
         told = [
             {"line": each.line, "column": each.column, "sentence": str(each)} for each in faults
         ]
-        show_json({"error": {"code": "BAD_FILE", "sentence": sentence, "hint": "See the faults."}, "faults": told})  # fmt: skip
+        show_json({"error": {"code": "BAD_FILE", "sentence": sentence, "hint": "See the `faults` list."}, "faults": told})  # fmt: skip
         raise typer.Exit(USAGE)
     for fault in faults[:SHOWN_MAX]:
         typer.secho(harmless(f"{file}: {fault}"), fg="red", err=True)
@@ -213,9 +235,12 @@ def _show_added(done: "AddedPayees", json: bool, dry_run: bool = False) -> None:
         return
     typer.echo(f"{'would add' if dry_run else 'added'}: {done.added}")
     if done.known:
-        typer.echo(f"known already: {done.known}")
+        typer.echo(f"already in the directory: {done.known}")
     if done.replaced:
-        typer.echo(f"earlier entries {'that would end' if dry_run else 'ended'}: {done.replaced}")
+        typer.echo(
+            f"earlier entries {'that would be replaced' if dry_run else 'replaced'}: "
+            f"{done.replaced}"
+        )
 
 
 def _row(payee: "KnownPayee", ended: bool) -> list[str]:

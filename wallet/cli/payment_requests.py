@@ -1,4 +1,6 @@
-"""`tallystick request` asks for money, `tallystick refund` gives it back; `tallystick account badge` says, as a bank, whose account it is."""
+"""The `request`, `refund` and `account badge` commands, which create payment requests, refund
+payments and sign payee credentials.
+"""
 
 import os
 from datetime import timedelta
@@ -21,46 +23,59 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payment_request import PaymentRequest
 
 OPEN = "any"
-"""The amount that leaves it to the payer."""
+"""The AMOUNT argument that lets the payer choose the amount."""
 TEXT_FILE_BYTES_MAX = 16_384
 
 
 @grouped
 def request(
     amount: Amount,
-    asset: Annotated[str, typer.Argument(help="Such as USD.")],
+    asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
     reference: Annotated[
-        str, typer.Option("--for", help="Your own reference, such as an order's number.")
+        str, typer.Option("--for", help="Your reference, such as an order number.")
     ],
-    days: Annotated[int, typer.Option(min=1, help="How long it can be paid.")] = 30,
+    days: Annotated[int, typer.Option(min=1, help="Days until the request expires.")] = 30,
     several: Annotated[
-        bool, typer.Option("--several", help="It may be paid several times, like a donation.")
+        bool,
+        typer.Option(
+            "--several", help="Allow the request to be paid more than once, as for donations."
+        ),
     ] = False,
     badge: Annotated[
         str | None,
         typer.Option(
             envvar="TALLYSTICK_BADGE",
-            help="What your bank has signed (`account badge`), or its file; a bank needs none.",
+            help="Payee credential from your bank (`account badge`), as text or a file. Banks do "
+            "not need one.",
         ),
     ] = None,
     books: Annotated[
-        str, typer.Option("--link", metavar="URL", help="Print a link to the page of these books.")
+        str,
+        typer.Option(
+            "--link",
+            metavar="URL",
+            help="Print a link to the payment page of the books service at this URL.",
+        ),
     ] = "",
-    qr: Annotated[bool, typer.Option("--qr", help="Show the QR code as well.")] = False,
+    qr: Annotated[bool, typer.Option("--qr", help="Also print a QR code.")] = False,
     out: Annotated[
         Path | None,
-        typer.Option("--out", "-o", help="Keep it as .svg or .png (a QR code), or as .txt."),
+        typer.Option(
+            "--out", "-o", help="Save the request as a QR code (.svg or .png) or as text (.txt)."
+        ),
     ] = None,
     force: Force = False,
     *,
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """Ask for money: prints one short text that anybody pays by `tallystick pay TEXT`. Nothing is sent.
+    """Create a payment request.
+
+    Prints a short text that any payer can pay with `tallystick pay TEXT`. Nothing is sent.
 
     \b
-    tallystick request 12.50 USD --for order-1001 --as bank-b
-    tallystick request any USD --for donation --several --out sticker.svg --as bank-b
+      tallystick request 12.50 USD --for order-1001 --as bank-b
+      tallystick request any USD --for donation --several --out sticker.svg --as bank-b
     """
 
     async def call(wallet: "Wallet") -> "PaymentRequest":
@@ -95,19 +110,26 @@ def refund(
     place: Annotated[
         str,
         typer.Argument(
-            help="Of the payment that came in, as `account history --json` names it: 48210-17."
+            help="Position of the incoming payment, such as 48210-17 (`place` in `account history "
+            "--json`)."
         ),
     ],
-    amount: Annotated[str, typer.Argument(help="A part of it; without one, what is left.")] = "",
+    amount: Annotated[
+        str, typer.Argument(help="Amount to refund. Defaults to the remaining amount.")
+    ] = "",
     part: Annotated[
         str,
         typer.Option(
-            "--name", help="Your own for this part: under one name nothing is given back twice."
+            "--name",
+            help="Your name for this partial refund. The same name is never refunded twice.",
         ),
     ] = "",
     paid: Annotated[
         str | None,
-        typer.Option("--request", help="The request that was paid, or its file; --name needs it."),
+        typer.Option(
+            "--request",
+            help="Payment request that was paid, as text or a file. Required with --name.",
+        ),
     ] = None,
     *,
     may_wait: Annotated[
@@ -118,14 +140,19 @@ def refund(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Give a payment back to its payer: once, however often this is run, and never more than came in. Exit codes as `pay`.
+    """Refund a payment to its payer.
+
+    Rerunning the command does not refund twice, and refunds never exceed the amount received. The
+    exit codes are the same as for `pay`.
 
     \b
-    tallystick refund 48210-17 --as bank-b
-    tallystick refund 48210-17 5.00 --name line-1 --request order-1001.txt --as bank-b
+      tallystick refund 48210-17 --as bank-b
+      tallystick refund 48210-17 5.00 --name line-1 --request order-1001.txt --as bank-b
     """
     if who.approvals:
-        raise typer.BadParameter("a refund is signed by one key: it takes no --approvals")
+        raise typer.BadParameter(
+            "refunds are signed with a single key and do not support --approvals"
+        )
 
     async def call(wallet: "Wallet") -> "Outcome":
         text = None if paid is None else text_of(paid)
@@ -139,25 +166,32 @@ def refund(
 @grouped
 def badge(
     which: Annotated[
-        str, typer.Argument(metavar="ACCOUNT", help="Whose account it is, 40 hex digits.")
+        str, typer.Argument(metavar="ACCOUNT", help="Customer's account (40 hex digits).")
     ],
     shown: Annotated[
-        str, typer.Argument(metavar="NAME", help="Its holder's name, as payers will see it.")
+        str, typer.Argument(metavar="NAME", help="Account holder's name, as shown to payers.")
     ],
-    days: Annotated[int, typer.Option(min=1, help="How long it counts.")] = 365,
+    days: Annotated[int, typer.Option(min=1, help="Days until the credential expires.")] = 365,
     add_to: Annotated[
         str | None,
         typer.Option(
-            help="A colleague's badge, or its file, where the bank needs several signatures."
+            help="Credential to add your signature to, as text or a file. For banks that require "
+            "several signatures."
         ),
     ] = None,
-    out: Annotated[Path | None, typer.Option("--out", "-o", help="Keep it in this file.")] = None,
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", help="Save the credential to this file.")
+    ] = None,
     force: Force = False,
     *,
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """Sign, as a bank, whose account it is: its holder asks for money with that. Check the name first, since payers believe it."""
+    """Sign a payee credential that certifies who owns an account.
+
+    A bank signs it, and the account holder uses it to create payment requests. Verify the name
+    first, because payers rely on it.
+    """
 
     async def call(wallet: "Wallet") -> "Badge":
         before = None if add_to is None else text_of(add_to)
@@ -176,7 +210,9 @@ def badge(
 
 
 def text_of(given: str) -> str:
-    """The text itself, or that of the file that it names."""
+    """Return `given` if it is a request or credential text, or otherwise the contents of the file
+    at that path.
+    """
     from tallystick.wallet.tabular.text_encoding import utf8_of
     from tallystick.wallet.transport.network_file import read_bounded
 
@@ -192,5 +228,8 @@ def _keep(text: str, out: Path | None, force: bool) -> None:
         return
     content = as_file(text, out)
     if content is None:
-        raise BadFile(f"{out}: a request is kept as .svg, .png or .txt", hint="Name such a file.")
+        raise BadFile(
+            f"{out}: a payment request can only be saved as .svg, .png or .txt",
+            hint="Use one of these file extensions.",
+        )
     write_output(out, content, replace=force)

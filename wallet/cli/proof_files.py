@@ -1,6 +1,7 @@
-"""Reads files of evidence whose white space was changed by mail, editors or Windows.
+"""Reads proof files whose whitespace was altered by email, editors or Windows.
 
-Verifiers accept exactly one text for each proof, so the white space is restored here. Nothing else is changed.
+Verifiers accept exactly one encoding of each proof, so the canonical whitespace is restored here.
+Nothing else is changed.
 """
 
 from pathlib import Path
@@ -15,19 +16,23 @@ from tallystick.wallet.tabular.text_encoding import utf8_of
 from tallystick.wallet.transport.network_file import read_bounded
 
 DEPTH_MAX: Final = 32
-"""Objects within objects; a receipt has 7. It bounds the indentation, which a stranger's file could make huge."""
+"""Maximum JSON nesting depth that is reformatted. A receipt has 7 levels. The limit keeps a
+malicious file from producing huge indentation.
+"""
 
 
 def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
-    """The file's content as it was first written. `BadFile` if it cannot be read or is larger than any proof of its kind."""
-    found = read_bounded(path, 2 * bytes_max + 2)  # UTF-16 takes twice the room
+    """Read a proof file and restore its canonical whitespace. Raises `BadFile` if the file is
+    unreadable or too large.
+    """
+    found = read_bounded(path, 2 * bytes_max + 2)  # UTF-16 doubles the size
     content = utf8_of(found).replace(b"\r\n", b"\n")
     if not content.lstrip().startswith(b"{"):
         return content.rstrip() + b"\n"  # a signed note
     try:
         document = document_of(content)
     except Refused:
-        return content  # whoever verifies it says what is wrong
+        return content  # the verifier will report the error
     written = msgspec.json.encode(document)
     if msgspec.json.format(content, indent=-1) != written or not _is_shallow(document, DEPTH_MAX):
         return content
@@ -35,7 +40,7 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
 
 
 def _is_shallow(value: object, levels: int) -> bool:
-    """Whether nothing lies deeper than so many levels."""
+    """Return whether `value` is nested at most `levels` deep."""
     if isinstance(value, dict):
         value = list(value.values())
     if not isinstance(value, list):

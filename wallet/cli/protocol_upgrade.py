@@ -1,16 +1,21 @@
-"""`tallystick network level`: who is prepared for the next level of a running network, and the governor's raise.
+"""The `tallystick network level` commands, which show and upgrade the protocol level of a running
+network.
 
-Exit codes as everywhere (see the package); `ready` ends with 1 while members are missing, and `raise` then sends nothing and ends with 1, too.
+The usual exit codes apply. In addition, `ready` and `raise` exit with 1 if too few validators are
+ready, and `raise` then does not send the upgrade.
 """
 
+from collections.abc import Sequence
+from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Json, Reader
+from tallystick.wallet.cli.outcome_output import exit_of, outcome_document, show_outcome
 from tallystick.wallet.cli.output import (
     DONE,
     NO,
@@ -22,7 +27,9 @@ from tallystick.wallet.cli.output import (
     show_table,
     telling,
 )
-from tallystick.wallet.cli.submission import Sending
+from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.submission import Sender, Sending
+from tallystick.wallet.errors import NotTaken, WalletError
 
 if TYPE_CHECKING:
     from tallystick.network.wire.eip712 import Digester
@@ -34,17 +41,21 @@ if TYPE_CHECKING:
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="The level of a running network: what its releases can do together, and the step to the next.",
+    help="Show and upgrade the network's protocol level.",
 )
 
 FIRST_TO_SAY = "0.2.0"
-"""Older releases do not say which they are."""
+"""The first release whose nodes report their version."""
 
-Level = Annotated[int, typer.Argument(min=2, max=65_535, help="The next level, such as 2.")]
+Level = Annotated[
+    int, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
+]
 Given = Annotated[
     list[Path] | None,
     typer.Option(
-        "--ready", metavar="FILE", help="What `ready --out` has collected elsewhere; once per file."
+        "--ready",
+        metavar="FILE",
+        help="File of readiness signatures collected elsewhere with `ready --out`. May be repeated.",
     ),
 ]
 
@@ -52,7 +63,11 @@ Given = Annotated[
 @app.command()
 @grouped
 def show(reader: Reader, json: Json = False) -> None:
-    """Which release every node runs, who knows the next level, and what a raise would bring. Exit 5 if no node answers."""
+    """Show the protocol level and each node's release.
+
+    Also shows which nodes support the next level, and what it adds. Exits with 5 if no node
+    responds.
+    """
 
     async def call(wallet: "Wallet") -> "NetworkLevel":
         return await wallet.level()
@@ -73,14 +88,20 @@ def ready(
     given: Given = None,
     out: Annotated[
         Path | None,
-        typer.Option("--out", "-o", help="Keep what they signed, for `raise --ready`."),
+        typer.Option(
+            "--out", "-o", help="Save the readiness signatures, for use with `raise --ready`."
+        ),
     ] = None,
     force: Force = False,
     *,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Have the members' nodes sign that they know a level, for an hour at most. Nothing changes by it. Exit 1 while too few are ready."""
+    """Check whether the validators are ready for a protocol level.
+
+    Each validator signs a statement that it supports the level, valid for at most one hour. The
+    network is not changed. Exits with 1 if too few validators are ready.
+    """
 
     async def call(wallet: "Wallet") -> "Readiness":
         return await wallet.ready(level, _read(given))
@@ -103,39 +124,124 @@ def ready(
 
 @app.command("raise")
 @grouped
-def raise_(level: Level, given: Given = None, *, sender: Sending) -> None:
-    """Raise the network's level, from the next block on and for good. The governor's root account signs.
+def raise_(
+    level: Annotated[
+        int | None, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
+    ] = None,
+    latest: Annotated[
+        bool, typer.Option("--latest", help="Perform every missing upgrade, one level at a time.")
+    ] = False,
+    given: Given = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Upgrade the network to the next or the latest protocol level.
 
-    Asks the members' nodes first whether they are ready. If too few are, it names them, sends nothing and ends with 1.
-    Until its end is known, the signed raise lies in a file raise-….json here: see "Recover from an interrupted protocol upgrade" in docs/operations/upgrade.md.
+    The governor's root account must sign. An upgrade applies from the next block and cannot be
+    undone. If too few validators are ready for a level, the command lists the missing ones and
+    exits with 1 without sending that upgrade.
+
+    With --latest, the command exits with 0 if there is nothing to do. Combined with --approvals, it
+    prepares only the next upgrade; run it again after that one has settled.
+
+    Until its outcome is known, each signed upgrade is saved as raise-….json in the current
+    directory. See docs/operating/upgrade.md.
     """
+    if latest == (level is not None):
+        raise typer.BadParameter("specify either LEVEL or --latest")
 
     async def call(wallet: "Wallet") -> "Outcome":
-        from tallystick.wallet.core.outcomes import is_final
-        from tallystick.wallet.errors import NotAccepted
-
-        found = await wallet.ready(level, _read(given))
-        if not found.enough:
-            _too_few(found, _names(wallet), sender.json)
-        kept = KeptRaise(level, wallet.digester)
+        if level is None:
+            raise typer.Exit(await _upgrade_to_latest(wallet, _read(given), sender))
         try:
-            outcome = await wallet.raise_level(
-                found, id=sender.id, timeout_s=sender.timeout_s, keep=kept.write
-            )
-        except NotAccepted:
-            kept.drop()
-            raise
-        if is_final(outcome):
-            kept.drop()
-        return outcome
+            return await _upgrade(wallet, level, _read(given), sender.id, sender.timeout_s)
+        except ValidatorsNotReady as error:
+            fail(error, sender.json, NO)
 
     sender.send(call)
 
 
-class KeptRaise:
-    """The signed raise in a file, for as long as nobody knows what becomes of it.
+class ValidatorsNotReady(WalletError):
+    """Too few validators signed that they support a protocol level."""
 
-    Members that return to an older release may delete it, and be bound to its block all the same: then somebody has to hand it in again.
+
+async def _upgrade(
+    wallet: "Wallet", level: int, given: "Sequence[ReadyAnswer]", id_: str, timeout_s: float | None
+) -> "Outcome":
+    """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
+    from tallystick.wallet.core.outcomes import is_final
+
+    found = await wallet.ready(level, given)
+    if not found.enough:
+        raise _not_ready(found, _names(wallet))
+    kept = KeptRaise(level, wallet.digester)
+    try:
+        outcome = await wallet.raise_level(found, id=id_, timeout_s=timeout_s, keep=kept.write)
+    except NotTaken:
+        kept.drop()
+        raise
+    if is_final(outcome):
+        kept.drop()
+    return outcome
+
+
+async def _upgrade_to_latest(
+    wallet: "Wallet", given: "Sequence[ReadyAnswer]", sender: Sender
+) -> int:
+    """Perform the missing upgrades in order, report them, and return the exit code.
+
+    Stops at the first upgrade that does not settle.
+    """
+    current, latest = await _current_and_latest(wallet)
+    upgrades: list[dict[str, Any]] = []
+    report = {"level": current, "latest": latest, "upgrades": upgrades}
+    exit_code = DONE
+    if current == latest and not sender.json:
+        typer.echo(f"the network is already at the latest protocol level ({latest})")
+    if current < latest and sender.who.approvals is not None:
+        # Validators sign readiness only for the next level, so later upgrades cannot be prepared.
+        then = "; run this command again after it has settled" if current + 1 < latest else ""
+        typer.echo(f"preparing the upgrade to level {current + 1} of {latest}{then}", err=True)
+    for level in range(current + 1, latest + 1):
+        # An id is valid for one transaction. Deriving it keeps reruns with --id idempotent.
+        id_ = sha256(f"{sender.id}/level-{level}".encode()).hexdigest()
+        try:
+            outcome = await _upgrade(wallet, level, given, id_, sender.timeout_s)
+        except WalletError as error:
+            fail(error, sender.json, NO if isinstance(error, ValidatorsNotReady) else None, report)
+        exit_code = exit_of(outcome)
+        document = outcome_document(outcome, wallet.terms)
+        upgrades.append({"level": level} | document)
+        if not sender.json:
+            typer.echo(f"upgrade to level {level}: ", nl=False)
+            show_outcome(outcome, wallet.terms, json=False)
+        if exit_code != DONE:
+            break
+        report["level"] = level
+    HANDOVER.end(exit_code)
+    if sender.json:
+        show_json(report)
+    elif upgrades:
+        typer.echo(f"the network is now at the latest protocol level ({latest})")
+    return exit_code
+
+
+async def _current_and_latest(wallet: "Wallet") -> tuple[int, int]:
+    """Return the network's level, and the highest level that this release or any node supports."""
+    from tallystick.wallet.core.upgrade_readiness import BRINGS
+
+    found = await wallet.level()
+    errors = [each.error for each in found.nodes if each.error is not None]
+    if len(errors) == len(found.nodes):
+        raise errors[0]
+    return found.level, max(found.level, found.newest, *BRINGS)
+
+
+class KeptRaise:
+    """A file that holds the signed upgrade transaction until its outcome is known.
+
+    A validator that is downgraded to an older release may delete the transaction while still being
+    bound to its block. The operator must then resubmit it from this file.
     """
 
     def __init__(self, level: int, digester: "Digester") -> None:
@@ -143,7 +249,9 @@ class KeptRaise:
         self._file: Path | None = None
 
     def write(self, signed: "Signed") -> None:
-        """Write it under a name of its own. The raise is sent also where that is impossible."""
+        """Save the signed upgrade under a unique file name. On failure, print a warning and let the
+        upgrade proceed.
+        """
         from tallystick.network.wire.transactions.codec import decode
         from tallystick.wallet.core import approvals
 
@@ -152,12 +260,14 @@ class KeptRaise:
         try:
             write_output(file, content, private=True)
         except OSError as error:
-            typer.secho(f"warning: the signed raise is not kept: {error}", fg="yellow", err=True)
+            typer.secho(
+                f"warning: could not save the signed upgrade: {error}", fg="yellow", err=True
+            )
         else:
             self._file = file
 
     def drop(self) -> None:
-        """Delete the file: its end is known."""
+        """Delete the file. Call this once the outcome is known."""
         if self._file is not None:
             self._file.unlink(missing_ok=True)
 
@@ -172,21 +282,20 @@ def _read(files: list[Path] | None) -> "tuple[ReadyAnswer, ...]":
 
 
 def _names(wallet: "Wallet") -> dict[int, str]:
-    """Members' numbers and names, as the network's files have them."""
+    """Return the validators' names by id, from the genesis document and the network file."""
     network = wallet.network
     names = {int(member.id): member.name for member in network.genesis.members}
     return names | {each.node: each.name for each in network.endpoints if each.node is not None}
 
 
-def _too_few(found: "Readiness", names: dict[int, str], json: bool) -> NoReturn:
-    from tallystick.wallet.errors import WalletError
-
+def _not_ready(found: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
     sentence = (
-        f"{len(found.ready)} members are ready for level {found.level}, {found.wanted} are needed. "
-        f"Nothing was sent. Missing: {'; '.join(_missing(found, names))}"
+        f"only {len(found.ready)} of the required {found.wanted} validators are ready for "
+        f"level {found.level}, so this upgrade was not sent. Missing: "
+        f"{'; '.join(_missing(found, names))}"
     )
-    hint = "`tallystick network level show` says which release every node runs."
-    fail(WalletError(sentence, hint=hint), json, NO)
+    hint = "Run `tallystick network level show` to see each node's release."
+    return ValidatorsNotReady(sentence, hint=hint)
 
 
 def _missing(found: "Readiness", names: dict[int, str]) -> list[str]:
@@ -210,14 +319,19 @@ def _ready_document(found: "Readiness", names: dict[int, str]) -> dict[str, Any]
 
 def _say_ready(found: "Readiness", names: dict[int, str]) -> None:
     ready = ", ".join(names.get(each.member, f"member {each.member}") for each in found.ready)
-    typer.echo(f"ready for level {found.level}: {ready or 'nobody'}")
+    typer.echo(f"ready for level {found.level}: {ready or 'none'}")
     for line in _missing(found, names):
         typer.echo(harmless(f"missing: {line}"))
     if found.enough:
-        typer.echo(f"enough for a raise until {moment(found.until_ms)}")
+        typer.echo(
+            "enough validators are ready; their signatures are valid until "
+            f"{moment(found.until_ms)}"
+        )
         typer.echo(_failures(found.survives))
     else:
-        typer.echo(f"{found.wanted} members are needed for a raise, {len(found.ready)} are ready")
+        typer.echo(
+            f"the upgrade requires {found.wanted} validators, but only {len(found.ready)} are ready"
+        )
 
 
 def _document(found: "NetworkLevel") -> dict[str, Any]:
@@ -246,40 +360,45 @@ def _document(found: "NetworkLevel") -> dict[str, Any]:
 def _say(found: "NetworkLevel") -> None:
     typer.echo(f"the network is at level {found.level}")
     rows = [(each.name, _release(each), each.knows or "", _part(each)) for each in found.nodes]
-    show_table(("node", "release", "knows level", ""), rows)
+    show_table(("node", "release", "max level", ""), rows)
     for each in found.nodes:
         if each.error is not None:
             typer.echo(harmless(f"{each.name}: {each.error.sentence}"))
     after = found.level + 1
     if found.newest < after:
-        typer.echo("no node knows a higher level")
+        typer.echo("no node supports a higher level")
         return
     _say_next(found, after)
 
 
 def _say_next(found: "NetworkLevel", level: int) -> None:
-    """What the next level brings, and what stands in its way."""
+    """Print what `level` adds, and whether enough validators support it."""
     from tallystick.wallet.core.upgrade_readiness import BRINGS
 
-    typer.echo(f"\nlevel {level} brings:")
-    for each in BRINGS.get(level, ("this release does not know: see the notes of the newer one",)):
+    typer.echo(f"\nlevel {level} adds:")
+    for each in BRINGS.get(
+        level, ("unknown to this release; see the release notes of the newer one",)
+    ):
         typer.echo(f"  - {each}")
     knowing = found.knowing(level)
     lacking = [each.name for each in found.nodes if each.error is None and each.knows < level]
     if lacking:
-        typer.echo(f"\nwould stop at the raise, until a newer release is installed: {', '.join(lacking)}")  # fmt: skip
+        typer.echo("\nthese nodes would stop at the upgrade until a newer release is installed: " f"{', '.join(lacking)}")  # fmt: skip
     if len(knowing) < found.wanted:
-        typer.echo(f"{len(knowing)} of {found.members} members know level {level}, {found.wanted} are needed for a raise")  # fmt: skip
+        typer.echo(f"{len(knowing)} of {found.members} validators support level {level}; the upgrade " f"requires {found.wanted}")  # fmt: skip
     else:
-        typer.echo(f"\n{len(knowing)} of {found.members} members know level {level}, enough for a raise")  # fmt: skip
+        typer.echo(f"\n{len(knowing)} of {found.members} validators support level {level}, enough to " "upgrade")  # fmt: skip
         typer.echo(_failures(found.survives(level)))
-        typer.echo(f"next: tallystick network level raise {level} --as GOVERNOR")
+        typer.echo("next: tallystick network level raise --latest --as GOVERNOR")
 
 
 def _failures(survives: int) -> str:
     if not survives:
-        return "after it, the network stops as soon as one of them fails"
-    return f"after it, the network settles on while {survives} of them {'fails' if survives == 1 else 'fail'}"
+        return "after the upgrade, the network stops if any of them fails"
+    return (
+        f"after the upgrade, the network keeps settling if {survives} of them "
+        f"{'fails' if survives == 1 else 'fail'}"
+    )
 
 
 def _release(node: "NodeLevel") -> str:

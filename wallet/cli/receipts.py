@@ -1,4 +1,6 @@
-"""`tallystick receipt`: fetch a receipt, and verify one with nothing but the genesis file."""
+"""The `tallystick receipt` commands, which fetch receipts and verify them offline against the
+genesis file.
+"""
 
 import re
 from pathlib import Path
@@ -32,26 +34,33 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.outcomes import Outcome
 
 _HEX = re.compile(rb"(?:[0-9a-f]{2}){100,}")
-"""A transaction has more bytes than that; nothing else in such files has."""
+"""Matches hex strings of at least 100 bytes. In journals and approval files, only transactions are
+that long.
+"""
 
-app = typer.Typer(no_args_is_help=True, help="Receipts: evidence of what became of a payment.")
+app = typer.Typer(no_args_is_help=True, help="Fetch and verify proofs of payment outcomes.")
 
 
 @app.command()
 @grouped
 def show(
-    account: Annotated[str, typer.Argument(help="Paying account, 40 hex digits.")],
-    id_: Annotated[str, typer.Argument(metavar="ID", help="64 hex digits, a UETR or a reference.")],
-    digest: Annotated[str, typer.Option(help="Only the transaction of this digest.")] = "",
+    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
+    id_: Annotated[
+        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
+    ],
+    digest: Annotated[str, typer.Option(help="Match only the transaction with this digest.")] = "",
     out: Annotated[
-        Path | None, typer.Option("--out", "-o", help="Keep the receipt in this file.")
+        Path | None, typer.Option("--out", "-o", help="Save the receipt to this file.")
     ] = None,
     force: Force = False,
     *,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Fetch a receipt, verify it, and say what became of the payment. Exit codes as those of `pay`."""
+    """Fetch and verify a receipt, and show the payment's outcome.
+
+    The exit codes are the same as for `pay`.
+    """
     from tallystick.network.proofs.json_format import receipt_to_bytes
 
     wanted = _digest(digest) if digest else None
@@ -72,18 +81,24 @@ def show(
 @app.command()
 @grouped
 def absent(
-    account: Annotated[str, typer.Argument(help="Paying account, 40 hex digits.")],
-    id_: Annotated[str, typer.Argument(metavar="ID", help="64 hex digits, a UETR or a reference.")],
+    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
+    id_: Annotated[
+        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
+    ],
     transaction: Annotated[
         Path,
         typer.Option(
             "--transaction",
             "-x",
-            help="A file that holds its bytes in hex: what `pay --keep` kept, or the journal of `pay --file`.",
+            help="File containing the transaction in hex, such as the file of `pay --keep` or the "
+            "journal of `pay --file`.",
         ),
     ],
     digest: Annotated[
-        str, typer.Argument(help="The transaction's digest, if the file has several of this id.")
+        str,
+        typer.Argument(
+            help="Transaction digest. Required if the file has several transactions with this id."
+        ),
     ] = "",
     out: Out = None,
     force: Force = False,
@@ -92,17 +107,19 @@ def absent(
     timeout: Timeout = None,
     json: Json = False,
 ) -> None:
-    """Prove that a payment was never ordered and never can be, once the window of its deadline is closed.
+    """Prove that a payment was never ordered and never can be.
 
-    The transaction is needed, since its deadline is in it: from any other window every payment is absent. Its signatures are
-    not. What `--out` keeps is verified by `receipt verify`.
+    The proof is available once the expiry window of the payment's deadline has closed. The
+    transaction is required because its deadline determines that window; absence from any other
+    window proves nothing. Its signatures are not required. Use `receipt verify` to check a proof
+    saved with `--out`.
 
     \b
     Exit codes:
       0 proven: never ordered, and never can be
-      1 it was ordered; its receipt is told as by `receipt show`
-      2 the command line or a file is wrong
-      3 not known yet: its window is still open, ask again
+      1 the payment was ordered; its receipt is shown as by `receipt show`
+      2 invalid command line or file
+      3 not known yet: the window is still open, try again later
     """
     wanted = _digest(digest) if digest else None
 
@@ -133,33 +150,36 @@ def absent(
 
 @app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(help="The receipt.")],
+    file: Annotated[Path, typer.Argument(help="Receipt or other proof file.")],
     genesis: GenesisFile = GENESIS_HERE,
-    payee: Annotated[
-        str | None, typer.Option(metavar="ACCOUNT", help="Who must have been paid.")
-    ] = None,
-    payer: Annotated[
-        str | None, typer.Option(metavar="ACCOUNT", help="Who must have paid.")
-    ] = None,
+    payee: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payee.")] = None,
+    payer: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payer.")] = None,
     amount: Annotated[
-        str | None, typer.Option(metavar="AMOUNT", help="What must have been paid, such as 4.00.")
+        str | None, typer.Option(metavar="AMOUNT", help="Expected amount, such as 4.00.")
     ] = None,
-    asset: Annotated[str | None, typer.Option(help="In which asset, such as USD.")] = None,
+    asset: Annotated[str | None, typer.Option(help="Expected asset, such as USD.")] = None,
     reference: Annotated[
-        str | None, typer.Option(metavar="ID", help="Under which id: hex, a UETR or a reference.")
+        str | None,
+        typer.Option(metavar="ID", help="Expected payment id: hex, a UETR or a reference."),
     ] = None,
     json: Json = False,
     request: Annotated[
         str | None,
-        typer.Option(metavar="TEXT", help="The payment request that it must pay, or its file."),
+        typer.Option(
+            metavar="TEXT", help="Payment request that the receipt must pay, as text or a file."
+        ),
     ] = None,
 ) -> None:
-    """Check a receipt, a proof of non-settlement, a statement with proofs or a payment's message with its proof against the genesis file alone,
-    step by step, without a network.
+    """Verify a receipt or other proof offline, using only the genesis file.
 
-    A genuine receipt may be of another payment: what you expect of it is checked as well, and that it has settled.
+    Accepts receipts, non-inclusion proofs, statements with proofs and ISO 20022 message proofs, and
+    shows each check.
 
-    Exit codes: 0 genuine and final, 1 not genuine or not readable, 3 genuine but interim: true as of its height, and not the end.
+    A valid receipt may belong to a different payment. Pass the details that you expect, to check
+    that the payment matches them and has settled.
+
+    Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
+    its height, but not the final outcome).
     """
     from tallystick.network.iso20022.message_proof import is_message_proof
     from tallystick.network.proofs.json_format import (
@@ -209,7 +229,8 @@ def verify(
             receipt = receipt_from_bytes(content)
         except Refused as refused:
             hint = (
-                "Not a receipt, or it was changed: fetch it again with `tallystick receipt show`."
+                "The file is not a receipt, or was modified. Fetch it again with `tallystick "
+                "receipt show`."
             )
             error = Untrusted(f"{file} cannot be read as a receipt: {refused.detail}", hint=hint)
             fail(error, json, EXIT_NOT_VERIFIED)
@@ -222,14 +243,17 @@ def verify(
 
 def _digest(text: str) -> bytes:
     if not re.fullmatch("(0x)?[0-9a-fA-F]{64}", text):
-        raise typer.BadParameter(f"a digest is 64 hex digits, and not {text!r}")
+        raise typer.BadParameter(f"a digest must be 64 hex digits, got {text!r}")
     return bytes.fromhex(text.removeprefix("0x"))
 
 
 def wanted_in(
     path: Path, account: str, id_: str, digest: bytes | None, digester: "Digester"
 ) -> "Transaction":
-    """The transaction of these names among all the hex in a file: a journal, a signed one, or its bytes alone."""
+    """Find the transaction with the given account, id and optional digest in a file.
+
+    The file may be a journal, an approval file, or just the transaction in hex.
+    """
     from tallystick.network.wire.errors import Refused
     from tallystick.network.wire.transactions.codec import decode
     from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX
@@ -251,8 +275,11 @@ def wanted_in(
         return next(iter(found.values()))
     if digest is None and found:
         digests = ", ".join(each.hex() for each in found)
-        raise BadFile(f"{path} holds several transactions of this id", hint=f"Name one: {digests}")
+        raise BadFile(
+            f"{path} contains several transactions with this id",
+            hint=f"Specify one of these digests: {digests}",
+        )
     raise BadFile(
-        f"{path} holds no transaction of {'this id' if digest is None else 'this digest'}",
-        hint="It is the file of `pay --keep`, or the journal of `pay --file`.",
+        f"{path} contains no transaction with {'this id' if digest is None else 'this digest'}",
+        hint="Use the file written by `pay --keep`, or the journal of `pay --file`.",
     )

@@ -1,4 +1,6 @@
-"""Tells the books under which references somebody has paid: on the ledger stands a digest of each, from which no list could show it."""
+"""Uploads payment references to the books service. The ledger stores only their hashes, so payment
+lists could not show them otherwise.
+"""
 
 import asyncio
 from collections.abc import Iterable
@@ -14,18 +16,22 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 NOTING_S: Final = 3.0
-"""Nobody waits longer for it: what has been paid is paid."""
+"""Timeout for the upload. It is short because the payments do not depend on it."""
 
 
 async def note_references(
     wallet: "Wallet", named: "Iterable[tuple[AccountId, PaymentId, str]]"
 ) -> None:
-    """Note those texts that are references, if the network has books that take them."""
+    """Upload the ids that are text references, if the network has a books service. Errors are
+    ignored.
+    """
     wanted = [each for each in named if is_reference(each[2])]
     for number in reversed(card_numbers_among([text for _, _, text in wanted])):
         del wanted[
             number
-        ]  # paid before by a release that took it; the books refuse all for one of them
+            # an older release allowed card numbers, and one would make the books service reject the
+            # batch
+        ]
     if wanted and wallet.network.books:
         with suppress(WalletError, TimeoutError):
             async with asyncio.timeout(NOTING_S):

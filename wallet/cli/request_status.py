@@ -1,4 +1,6 @@
-"""`tallystick request-status`: shows whether a payment request is processing, paid or refunded."""
+"""The `tallystick request-status` command, which shows whether a payment request is processing,
+paid or refunded.
+"""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -30,16 +32,18 @@ EXIT_CODES: Final = {"paid": DONE, "refunded": NO, "expired": NO}
 
 @grouped
 def request_status(
-    request: Annotated[str, typer.Argument(help="The request's text, link or file.")],
+    request: Annotated[str, typer.Argument(help="The payment request, as text, a link or a file.")],
     *,
     holder: Holder,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Show the state of one of your payment requests, and how much of it can be refunded.
+    """Show the state of one of your payment requests.
+
+    Also shows how much of it can be refunded.
 
     \b
-    tallystick request-status order-1001.txt --as bank-b
+      tallystick request-status order-1001.txt --as bank-b
 
     \b
     Exit codes:

@@ -1,7 +1,8 @@
-"""Records what the command has sent, so that no later error looks as if nothing had been sent.
+"""Tracks the transactions that a command has sent, so that a later error never implies that nothing
+was sent.
 
-`command_wallet` writes it before each transaction is sent; `output.telling` reads it when a command fails. One process
-runs one command, so there is one record.
+`command_wallet` updates the record before sending each transaction, and `output.telling` reads it
+when a command fails. A process runs one command, so the record is global.
 """
 
 from dataclasses import dataclass, field
@@ -12,26 +13,28 @@ from tallystick.wallet.core.outcomes import Reference
 
 @dataclass(slots=True)
 class Handover:
-    """The transactions that were sent, and the exit code of their outcome."""
+    """The transactions that the current command has sent, and the exit code for their outcome."""
 
     references: list[Reference] = field(default_factory=list)
     again: str = ""
-    """How the same command is run again without doing anything twice; empty for one that sends nothing."""
+    """Hint on how to rerun the command safely. Empty if the command sends nothing."""
     exit_code: int | None = None
-    """Of the outcome, once it is known."""
+    """Exit code for the outcome, or None while the outcome is unknown."""
 
     @property
     def one(self) -> Reference | None:
-        """The transaction, if it is the only one."""
+        """The sent transaction if there is exactly one, otherwise None."""
         return self.references[0] if len(self.references) == 1 else None
 
     def end(self, exit_code: int) -> None:
-        """The outcome is known, and nothing changes the command's exit code any more. Call it before anything is shown of it."""
+        """Fix the command's exit code and ignore further interrupts. Call this before printing the
+        outcome.
+        """
         self.exit_code = exit_code
         ignore_interrupts()
 
     def clear(self) -> None:
-        """A new command begins."""
+        """Reset the record for a new command."""
         self.references, self.again, self.exit_code = [], "", None
 
 

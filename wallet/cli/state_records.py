@@ -1,4 +1,6 @@
-"""`tallystick record`: fetch one record of the certified state, or the proof that there is none, and verify such a file offline."""
+"""The `tallystick record` commands, which fetch a state record or a proof that it does not exist,
+and verify saved records offline.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,7 +32,9 @@ FIELDS = {
     b"tier": ("tier", "since_height", "account", "id"),
     b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),
 }  # fmt: skip
-"""What the fields of a record of format 1 or 2 are called, after that number; by the first word of its key."""
+"""Field names of state records in format 1 or 2, by key prefix. The leading format number is not
+included.
+"""
 
 ENTRIES = {
     "balances": ("asset", "minor"),
@@ -39,9 +43,9 @@ ENTRIES = {
     "spares": ("id", "participant"),
     "retired": ("id", "vote_key", "tls_key_hash"),
 }
-"""The same of each entry in a field that is a list of them."""
+"""Field names of the entries in list-valued fields."""
 
-app = typer.Typer(no_args_is_help=True, help="Records: what an account, an asset or the rules are, proven.")  # fmt: skip
+app = typer.Typer(no_args_is_help=True, help="Fetch and verify state records, such as AML limits.")  # fmt: skip
 app.command()(changes)
 
 
@@ -51,7 +55,8 @@ def show(
     record: Annotated[
         str,
         typer.Argument(
-            help="account/ and 40 hex digits, asset/USD, role/compliance, rules or members."
+            help="Record key: account/ACCOUNT (40 hex digits), asset/USD, role/compliance, rules "
+            "or members."
         ),
     ],
     out: Out = None,
@@ -60,7 +65,7 @@ def show(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Fetch a record with its proof, verify it, and say what it holds, or that there is none."""
+    """Fetch and verify a state record, or a proof that it does not exist."""
 
     async def call(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
         return await wallet.record(record), wallet.network.genesis
@@ -81,13 +86,15 @@ def show(
 
 @app.command()
 def verify(
-    file: Annotated[Path, typer.Argument(help="What `record show --out` kept.")],
+    file: Annotated[Path, typer.Argument(help="File saved by `record show --out`.")],
     genesis: GenesisFile = GENESIS_HERE,
     json: Json = False,
 ) -> None:
-    """Check a record, or that there was none, against the genesis file alone, without a network.
+    """Verify a saved state record offline, using only the genesis file.
 
-    Exit codes: 0 genuine, 1 not genuine or not readable.
+    Also verifies proofs that a record does not exist.
+
+    Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
     from tallystick.network.proofs.state_records import record_from_bytes, verify_record
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
@@ -100,7 +107,10 @@ def verify(
         try:
             record = record_from_bytes(read_proof(file))
         except Refused as refused:
-            hint = "Not a record, or it was changed: fetch it again with `tallystick record show --out`."
+            hint = (
+                "The file is not a record, or was modified. Fetch it again with `tallystick "
+                "record show --out`."
+            )
             error = Untrusted(f"{file} cannot be read as a record: {refused.detail}", hint=hint)
             fail(error, json, EXIT_NOT_VERIFIED)
         verdict = verify_record(record, trusted)
@@ -117,7 +127,9 @@ def verify(
 
 
 def _document(record: "ProvenRecord") -> dict[str, Any]:
-    """Of a verified record: its fields in the order of docs/reference/wire-formats.md, section 5, bytes as hex."""
+    """Convert a verified record to a JSON object, with bytes as hex and fields in the order of
+    docs/formats.md, section 5.
+    """
     import msgspec
 
     header = record.block.header
@@ -152,7 +164,8 @@ def _say(record: "ProvenRecord", genesis: "Genesis") -> None:
     format_, *fields = document["fields"]
     names = FIELDS.get(bytes.fromhex(document["key"]).split(b"/")[0]) if format_ in (1, 2) else None
     if names is None:
-        typer.echo(f"  {harmless(document['fields'])}")  # this release has no names for it
+        # a record type that this release does not know
+        typer.echo(f"  {harmless(document['fields'])}")
         return
     for name, field in _labelled(names, fields):
         if name not in ENTRIES:

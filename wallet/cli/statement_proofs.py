@@ -1,4 +1,6 @@
-"""`tallystick receipt verify` of a statement with proofs: each check, and what the account had, got, paid and has left."""
+"""Output of `tallystick receipt verify` for an account statement with proofs: each check, and the
+totals for each asset.
+"""
 
 import re
 from typing import TYPE_CHECKING
@@ -18,12 +20,14 @@ COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
 
 
 def is_statement(content: bytes) -> bool:
-    """Whether a file claims to be one."""
+    """Return whether `content` declares the statement format."""
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/statement"', content) is not None
 
 
 def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> int:
-    """Print the verdict; the exit code. `Refused` for what cannot be read."""
+    """Verify a statement with proofs, print the result and return the exit code. Raises `Refused`
+    if the statement is malformed.
+    """
     statement = statement_from_bytes(content)
     verdict, terms = verify_statement(statement, genesis), Terms.of(genesis)
     rows = []

@@ -1,4 +1,4 @@
-"""`tallystick status`: every node's word about itself, side by side."""
+"""The `tallystick status` command, which shows every node's self-reported status in one table."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 @grouped
 def status(reader: Reader, json: Json = False) -> None:
-    """Ask every node: height, view, leader, state root, lag. Exit 1 if nothing settles, 5 if none answers."""
+    """Show each node's height, view, leader, state root and lag.
+
+    Exits with 1 if the network is not settling payments, or 5 if no node responds.
+    """
 
     async def call(wallet: "Wallet") -> "list[NodeStatus]":
         return await wallet.status()
@@ -43,19 +46,27 @@ def status(reader: Reader, json: Json = False) -> None:
     raise typer.Exit(DONE if settles else NO)
 
 
-_STANDS_STILL = "Nothing settles: no member is ready. `tallystick why-stalled` asks one of them what it waits for."
+_STANDS_STILL = (
+    "The network is not settling: no validator is ready. Run `tallystick why-stalled` to see what "
+    "a validator is waiting for."
+)
 
 
 def _settles(nodes: "Sequence[NodeStatus]") -> bool | None:
-    """Whether a member is ready, or an observer where no member has answered; None: nobody has. A node is ready while its newest block is
-    new and it is connected to a quorum."""
+    """Return whether any validator is ready, or None if no node responded.
+
+    Observers count only if no validator responded. A node is ready if its latest block is recent
+    and it is connected to a quorum.
+    """
     said = [each.status for each in nodes if each.status is not None]
     members = [each for each in said if each.role == "member"]
     return any(each.ready for each in members or said) if said else None
 
 
 def _unlisted(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
-    """Members that have joined since network.json was written, as the node with the newest block names them."""
+    """Return the validators that joined after network.json was written, according to the node with
+    the highest block.
+    """
     said = [each.status for each in nodes if each.status is not None]
     newest = max(said, key=lambda each: each.height, default=None)
     names, ids = {each.name for each in nodes}, {each.node for each in said}
@@ -91,7 +102,9 @@ def _row(node: "NodeStatus") -> dict[str, Any]:
 
 
 def _state(code: str, sentence: str) -> str:
-    """What the table says of a node without an answer: it may be well, and only the token issuer is silent."""
+    """Return the table state for a node that gave no status. The node may be healthy if only the
+    identity provider is down.
+    """
     from tallystick.wallet.transport.endpoints import NOT_ASKED
 
     if sentence.startswith(NOT_ASKED):
@@ -100,7 +113,9 @@ def _state(code: str, sentence: str) -> str:
 
 
 def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
-    """One line for each node; what takes a sentence stands below, or it would break the table at 80 columns."""
+    """Print one table row per node. Longer notes follow the table, so that it fits in 80
+    columns.
+    """
     rows, notes = [], []
     for node in nodes:
         if not node["up"]:
@@ -127,13 +142,14 @@ def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
         )
     for member in unlisted:
         rows.append((member["name"], "not asked", *("",) * 7))
-        heard = "the others hear it" if member["up"] else "the others do not hear it"
+        heard = "its peers can reach it" if member["up"] else "its peers cannot reach it"
         notes.append(
-            f"{member['name']}: member {member['id']} has joined since network.json was written, which lacks its address; {heard}"
+            f"{member['name']}: validator {member['id']} joined after network.json was "
+            f"written, so its address is unknown; {heard}"
         )
     names = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
     show_table(names, rows)
     for note in notes:
         typer.echo(harmless(note))
     if any(node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN") for node in nodes if node.get("error")):  # fmt: skip
-        typer.echo("hint:  Name who asks by --as PARTICIPANT or --token-file FILE; observers want the scope read:all.")  # fmt: skip
+        typer.echo("hint:  Authenticate with --as PARTICIPANT or --token-file FILE. Observers require " "the scope read:all.")  # fmt: skip

@@ -1,6 +1,7 @@
-"""Signs and sends one transaction for a command, and prints its outcome.
+"""Shared flow of the commands that sign and send one transaction and print its outcome.
 
-Not here: what is signed (each command), how an outcome is printed and which exit code it has (`outcome_output`).
+Each command builds its own transaction. `outcome_output` formats the outcome and chooses the exit
+code.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,7 +27,10 @@ if TYPE_CHECKING:
 
 
 def named(id_: str) -> str:
-    """`id_`, or a random id if it is empty. It is chosen before sending, so that an interrupted command can say it."""
+    """Return `id_`, or a random id if it is empty.
+
+    The id is chosen before sending so that an interrupted command can report it.
+    """
     return id_ or new_id()
 
 
@@ -37,10 +41,14 @@ def send(
     id_: str = "",
     key: bool = True,
 ) -> None:
-    """Open the key, let `call` sign and send, and print the outcome. Exits with the outcome's code unless it settled.
+    """Unlock the key, run `call` to sign and send a transaction, and print the outcome.
 
-    `id_`: the transaction's id, to be named when the command is interrupted. `key`: False if `call` signs nothing. With
-    `who.approvals`, a request for signatures is written to that file and nothing is sent.
+    Exits with the outcome's code unless the transaction settled. If `who.approvals` is set, writes
+    an approval file and sends nothing.
+
+    Args:
+        id_: The transaction id, reported if the command is interrupted.
+        key: False if `call` does not sign anything.
     """
 
     from tallystick.wallet.cli.approval_option import Wanted, ask
@@ -63,36 +71,38 @@ def send(
 
 
 def _check_request(file: Path) -> None:
-    """`BadFile` or `OSError` if a request for signatures cannot be written there."""
+    """Raise `BadFile` or `OSError` if an approval file cannot be created at `file`."""
     try:
         check_writable(file, private=True, replace=False)
     except FileExistsError:
-        hint = "Choose another name: the file may hold signatures of others."
-        raise BadFile(f"{file} exists already", hint=hint) from None
+        hint = "Choose another name. The existing file may contain other signatures."
+        raise BadFile(f"{file} already exists", hint=hint) from None
 
 
 def again(id_: str) -> str:
-    """A hint how to run the command again without doing anything twice."""
+    """Return a hint on how to rerun the command safely."""
     with_id = f" with --id {id_}" if id_ else ""
-    return f"Or run the same command again{with_id}: nothing is done twice under one id."
+    return f"Or run the same command again{with_id}: the same id is never executed twice."
 
 
 @dataclass(frozen=True, slots=True)
 class Sender:
-    """How a command sends one transaction: who signs it, under which id, how long to wait for its end, and how to answer."""
+    """Options of a command that sends one transaction: signer, id, timeout and output format."""
 
     who: Who
     id: str
-    """Never empty."""
+    """The transaction id. Never empty."""
     timeout_s: float | None
     json: bool
 
     def send(self, call: "Callable[[Wallet], Awaitable[Outcome]]") -> None:
-        """As the function `send`. `call` sends under this id."""
+        """Run `call` through the module-level `send` with these options. `call` must use
+        `self.id`.
+        """
         send(self.who, call, self.json, self.id)
 
     def sign_and_send(self, build: "Callable[[Wallet], Transaction]") -> None:
-        """Sign what `build` returns, and send it until it is final."""
+        """Sign the transaction that `build` returns, send it, and wait for the final outcome."""
 
         async def call(wallet: "Wallet") -> "Outcome":
             return await wallet.send(wallet.sign(build(wallet)), timeout_s=self.timeout_s)
@@ -107,4 +117,4 @@ def _sender(
 
 
 Sending = Annotated[Sender, Group(_sender)]
-"""The options of a command that signs and sends one transaction."""
+"""Option group for commands that sign and send one transaction."""

@@ -1,4 +1,6 @@
-"""Reads tiles from a folder or a web server. Neither needs to be trusted, since everything in tiles is verified."""
+"""Reads history tiles from a directory or a web server. The source need not be trusted, because all
+tile data is verified.
+"""
 
 import http.client
 from collections.abc import Callable
@@ -12,11 +14,17 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 SECONDS_MAX: Final = 10.0
 FILE_BYTES_MAX: Final = bounds.RECEIPT_BYTES_MAX
-"""The largest is the checkpoint's document; a full bundle of entries has 8,704 bytes."""
+"""Maximum size of a fetched file. The checkpoint document is the largest; a full entry bundle is
+8,704 bytes.
+"""
 
 
 def fetch_from(where: str) -> Callable[[str], bytes]:
-    """A `tiles.Fetch`: `Refused` when a file is missing, too large, or the server is silent."""
+    """Return a `tiles.Fetch` function for a directory or URL.
+
+    The function raises `Refused` if a file is missing or too large, or if the server does not
+    respond.
+    """
     return _over_http(where) if where.startswith(("http://", "https://")) else _in_folder(where)
 
 
@@ -46,7 +54,9 @@ def _over_http(where: str) -> Callable[[str], bytes]:
         finally:
             connection.close()
         if answer.status != 200:
-            raise Refused(RejectReason.BAD_PROOF, f"{path}: the server answers {answer.status}")
+            raise Refused(
+                RejectReason.BAD_PROOF, f"{path}: the server returned HTTP {answer.status}"
+            )
         return _bounded(path, data)
 
     return fetch

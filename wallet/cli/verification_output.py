@@ -1,4 +1,4 @@
-"""What a command prints of a proof that it has verified: each check, and what the proof says if all of them passed."""
+"""Output of proof verification: each check and, if all of them passed, the proof's contents."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 
 def check_documents(checks: "Iterable[Check]") -> list[dict[str, Any]]:
-    """The checks as JSON."""
+    """Convert verification checks to JSON objects."""
     return [{"name": each.name, "ok": each.ok, "sentence": each.sentence} for each in checks]
 
 
 def show_checks(checks: "Iterable[Check]") -> None:
-    """A line for each check."""
+    """Print one line per verification check."""
     for check in checks:
         mark = (
             typer.style("ok  ", fg="green")
@@ -34,7 +34,9 @@ def show_checks(checks: "Iterable[Check]") -> None:
 def show_verdict(
     verdict: "Verdict", proof: "Receipt | Absence", terms: "Terms", json: bool
 ) -> None:
-    """The verdict on a receipt or an absence, and which payment it is about if it verifies."""
+    """Print the verification result for a receipt or non-inclusion proof and, if it is valid, the
+    payment's details.
+    """
     from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import EXIT_INTERIM
@@ -61,14 +63,15 @@ def show_verdict(
     if verdict.failed is not None:
         other = verdict.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
         why = (
-            "it is genuine, and not of the payment that you expect"
+            "the proof is valid, but does not match the expected payment"
             if other
             else "this file proves nothing"
         )
         typer.secho(f"NOT VERIFIED: {why}.", fg="red", bold=True)
         if verdict.failed.name == "header":
             typer.echo(
-                "hint:  Name the genesis file of the network where it was paid by --genesis.",
+                "hint:  Use --genesis to select the genesis file of the network on which the "
+                "payment was made.",
                 err=True,
             )
     elif outcome is None:
@@ -79,7 +82,7 @@ def show_verdict(
         how = f"VERIFIED AS OF HEIGHT {verdict.height} ONLY" if waits else "VERIFIED"
         what = verdict.status.name.lower() if verdict.status else ""
         reason = f" ({verdict.reason.code}: {verdict.reason.sentence})" if verdict.reason else ""
-        end = ". This is not the payment's end" if waits else ""
+        end = ". This is not the payment's final outcome" if waits else ""
         said_of = f"{how}, assurance {verdict.assurance}: {what}{reason}{end}"
         typer.secho(said_of, fg="yellow" if waits else "green", bold=True)
     if verdict.ok:

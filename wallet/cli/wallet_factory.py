@@ -1,6 +1,7 @@
-"""Opens what a command's options name: the network's files, the key and the token, and a wallet with them.
+"""Builds a wallet from command-line options, by loading the network files, the key and the token.
 
-`--as NAME` stands for the files that `tallystick network init` makes for one participant. The options themselves stand in `options`.
+`--as NAME` is shorthand for the files that `tallystick network init` creates for a participant. The
+options are declared in `options`.
 """
 
 import asyncio
@@ -27,12 +28,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 SECRET_BYTES_MAX = 16 * 1024
-"""A password or token file."""
+"""Maximum size of a password or token file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Who:
-    """The options that name a network and a payer, as they came."""
+    """The command-line options that select a network, a key and an account."""
 
     network: Path
     name: str = ""
@@ -41,36 +42,44 @@ class Who:
     token_file: Path | None = None
     account: str = ""
     approvals: Path | None = None
-    """Where a request goes, if others are to sign."""
+    """Approval file to write instead of signing, if any."""
 
     @property
     def folder(self) -> Path:
         return self.network if self.network.is_dir() else self.network.parent
 
     def signer(self) -> "LocalSigner":
-        """The key, opened. `BadKeystore`, or `BadFile` if none was named."""
+        """Unlock the keystore and return its signer.
+
+        Raises `BadKeystore` if it cannot be unlocked, or `BadFile` if no keystore was specified.
+        """
         from tallystick.wallet.keys.signers import LocalSigner
 
         keystore, password_file = self.keystore, self.password_file
         if keystore is None and self.name:
             keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
             if not keystore.exists():
-                raise BadFile(f"no keystore of {self.name!r} at {keystore}", hint=self._names())
+                raise BadFile(f"no keystore for {self.name!r} at {keystore}", hint=self._names())
             password_file = password_file or self.folder / "wallets" / f"{self.name}.password"
         if keystore is None:
-            raise BadFile("no key", hint="Give --keystore FILE, or --as PARTICIPANT.")
+            raise BadFile("no key was specified", hint="Pass --keystore FILE or --as PARTICIPANT.")
         return LocalSigner.from_keystore(keystore, read_password(password_file))
 
     def _names(self) -> str:
-        """A hint that lists the names for `--as`."""
+        """Return a hint that lists the valid values for `--as`."""
         files = sorted((self.folder / "wallets").glob("*.keystore.json"))[:20]
         names = ", ".join(file.name.removesuffix(".keystore.json") for file in files)
         if names:
-            return f"Say --as with one of: {names}."
-        return f"There are no wallets in {self.folder.resolve()}: name the network's folder by --network, or give --keystore FILE."
+            return f"Pass --as with one of: {names}."
+        return (
+            f"There are no wallets in {self.folder.resolve()}. Select the network directory with "
+            "--network, or pass --keystore FILE."
+        )
 
     def token(self) -> "str | AppToken | None":
-        """The bearer token, or what gets one; None if none was named and none lies in the network's folder."""
+        """Return the bearer token or token provider, or None if none was specified or found in the
+        network directory.
+        """
         if self.token_file is not None:
             return token_in(self.token_file)
         if not self.name:
@@ -81,12 +90,12 @@ class Who:
         keystore = self.keystore or self.folder / "wallets" / f"{self.name}.keystore.json"
         if not keystore.exists():
             raise BadFile(
-                f"nobody is called {self.name!r} in {self.folder.resolve()}", hint=self._names()
+                f"no participant named {self.name!r} in {self.folder.resolve()}", hint=self._names()
             )
         return None
 
     def wallet(self, *, key: bool) -> "Wallet":
-        """A wallet that is not connected yet; with `key`, one that can sign."""
+        """Create a wallet that is not connected yet. It can sign only if `key` is true."""
         from tallystick.wallet.cli.approval_option import Nobody
         from tallystick.wallet.cli.command_wallet import CommandWallet
         from tallystick.wallet.transport.network_file import NetworkFile
@@ -94,7 +103,8 @@ class Who:
         if not self.network.exists():
             raise BadFile(
                 f"{self.network}: No such file",
-                hint="Go into the network's folder, or name it by --network (or TALLYSTICK_NETWORK).",
+                hint="Run the command in the network directory, or select it with --network (or "
+                "TALLYSTICK_NETWORK).",
             )
         network = NetworkFile.load(self.network)
         signer: Signer | None = None
@@ -104,7 +114,9 @@ class Who:
         return CommandWallet(network, signer, account, self.token())
 
     def _root_account(self, network: "NetworkFile") -> "AccountId | None":
-        """The root account of the participant that `--as` names, for requests for signatures, which open no key."""
+        """Return the root account of the `--as` participant. Approval requests need this because
+        they do not unlock a key.
+        """
         from tallystick.wallet.core.tx_builder import Terms
 
         for participant in network.genesis.participants:
@@ -113,7 +125,7 @@ class Who:
         return None
 
     def run(self, call: "Callable[[Wallet], Awaitable[T]]", *, key: bool) -> T:
-        """Run one call with a wallet and close it."""
+        """Open a wallet, run `call` with it, close it, and return the result."""
         wallet = self.wallet(key=key)
 
         async def with_wallet() -> T:
@@ -124,46 +136,53 @@ class Who:
 
 
 def genesis_at(path: Path) -> "Genesis":
-    """The genesis document of a file. `BadFile` if there is none, with a hint to name it."""
+    """Load a genesis file. Raises `BadFile` with a hint about --genesis if it does not exist."""
     from tallystick.wallet.transport.network_file import load_genesis
 
     if not path.exists():
-        raise BadFile(f"{path}: No such file", hint="Name the network's genesis file by --genesis.")
+        raise BadFile(
+            f"{path}: No such file", hint="Select the network's genesis file with --genesis."
+        )
     return load_genesis(path)
 
 
 def read_secret(path: Path) -> str:
-    """The first line of a small text file, however the system wrote it."""
+    """Return the first line of a small text file, regardless of its encoding and line endings."""
     from tallystick.wallet.transport.secret_file import read_secret_text
 
     return read_secret_text(path, SECRET_BYTES_MAX)
 
 
 def token_in(path: Path) -> "str | AppToken":
-    """The bearer token of a file, or what gets one if the file is TOML and names an app. `BadFile` if it is neither."""
+    """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
+    the file is invalid.
+    """
     from tallystick.wallet.transport.app_token import AppToken
 
     return AppToken.load(path) if path.suffix == ".toml" else read_token(path)
 
 
 def read_token(path: Path) -> str:
-    """The bearer token of a file. `BadFile` if it is empty."""
+    """Read a bearer token from a file. Raises `BadFile` if the file is empty."""
     token = read_secret(path).strip()
     if not token:
-        raise BadFile(f"{path} holds no token", hint="Ask your operator for a new token file.")
+        raise BadFile(f"{path} contains no token", hint="Ask your operator for a new token file.")
     return token
 
 
 def read_password(path: Path | None, *, confirm: bool = False) -> str:
-    """The password from a file, or asked for on the terminal. `BadKeystore` if there is neither."""
+    """Read the password from `path`, or prompt for it if `path` is None. Raises `BadKeystore` if
+    the prompt is aborted.
+    """
     if path is not None:
         return read_secret(path)
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore", GetPassWarning)  # without a terminal nobody reads along
+            # without a terminal, there is no echo to hide
+            warnings.simplefilter("ignore", GetPassWarning)
             password: str = typer.prompt(
                 "Password", hide_input=True, confirmation_prompt=confirm, err=True
             )
     except typer.Abort:
-        raise BadKeystore("no password", hint="Give --password-file FILE.") from None
+        raise BadKeystore("no password was given", hint="Pass --password-file FILE.") from None
     return password

@@ -1,1 +1,3 @@
-"""Pure: `tx_builder` (an intent becomes a transaction), `approvals` (several keys sign it), `outcomes` (what became of it)."""
+"""The wallet's pure logic, without I/O: building transactions, collecting signatures, and outcome
+types.
+"""

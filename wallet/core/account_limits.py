@@ -1,7 +1,9 @@
-"""How much an account may still send, and which rule says so, read from proven records.
+"""Computes from verified state records how much an account can still send, and which rule limits
+it.
 
-A wallet asks nobody to apply the rules for it: R01 bounds each payment, R04 the sum of 24 hours, which the ledger keeps by the hour of block
-time and so over up to 25. Not here: asking for the records (`wallet._api.holds`).
+The wallet evaluates the rules itself instead of trusting a node. R01 limits each payment, and R04
+limits the total over 24 hours. The ledger tracks that total in hourly buckets of block time, so the
+window spans up to 25 hours. The caller fetches the records.
 """
 
 from collections.abc import Mapping
@@ -25,51 +27,63 @@ from tallystick.wallet.core.tx_builder import Terms
 
 HOUR_MS: Final = 3_600_000
 HOURS: Final = 25
-"""Hours that count into the limit for 24 hours: the running one has only begun."""
+"""Number of hourly buckets that count towards the 24-hour limit, including the current partial
+hour.
+"""
 
 CAP, PEOPLE, ROLLING = 1, 2, 4
-"""Numbers of the rules."""
+"""Rule numbers of the per-payment, manual review and 24-hour limits."""
 
 
 class Bound(StrEnum):
-    """What bounds the next payment."""
+    """The constraint that limits an account's next payment."""
 
     BALANCE = "balance"
     CAP = "R01"
-    """The limit for one payment."""
+    """The per-payment limit."""
     ROLLING = "R04"
-    """The limit for 24 hours."""
+    """The rolling 24-hour limit."""
     NO_RULE = "no rule"
-    """No limit is set for this asset and tier, and what is not set is not allowed."""
+    """No limit is set for this asset and tier, so no payment is allowed."""
 
 
 SENTENCES: Final[Mapping[Bound, str]] = {
-    Bound.BALANCE: "that is all there is",
+    Bound.BALANCE: "the available balance",
     Bound.CAP: "the limit for one payment",
     Bound.ROLLING: "the limit for 24 hours",
-    Bound.NO_RULE: "no limit is set for this asset, and what is not set is not allowed",
+    Bound.NO_RULE: "no limit is set for this asset, so payments are not allowed",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class AssetLimit:
-    """What an account may send of one asset."""
+    """An account's sending limits for one asset.
+
+    Attributes:
+        asset: The asset code.
+        balance: The account's balance.
+        in_24_hours: The rolling 24-hour limit, or None if none is set.
+    """
 
     asset: str
     next_payment: Decimal
     """The largest payment that would settle now."""
     bound: Bound
-    """Why it is not more."""
+    """The constraint that determines `next_payment`."""
     balance: Decimal
     one_payment: Decimal | None
-    """The limit for each payment; None if none is set."""
+    """The per-payment limit, or None if none is set."""
     in_24_hours: Decimal | None
     sent: Decimal
-    """What counts into the limit for 24 hours."""
+    """The amount that currently counts towards the 24-hour limit."""
     asks_up_to: Decimal | None
-    """Above the limits, a payment that may wait waits for a person, up to this amount; None: it is rejected."""
+    """The amount up to which a holdable payment that exceeds the limits is held for review. None if
+    such payments are rejected.
+    """
     more_at_ms: int | None
-    """When more of the 24 hours' limit is free again, in milliseconds since 1970; None if nothing counts."""
+    """When part of the 24-hour limit next becomes available again, in Unix milliseconds. None if
+    nothing counts towards it.
+    """
 
     def __str__(self) -> str:
         return f"{self.next_payment} {self.asset}: {SENTENCES[self.bound]}"
@@ -77,27 +91,38 @@ class AssetLimit:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What an account may send, as of one certified block."""
+    """An account's sending limits as of one certified block.
+
+    Attributes:
+        account: The account id.
+        tier: The account's tier.
+        height: Height of the block.
+        time_ms: Time of the block, in Unix milliseconds.
+    """
 
     account: AccountId
     tier: int
     height: int
     time_ms: int
     assets: Mapping[str, AssetLimit]
-    """By code: each asset of which the account holds something."""
+    """Limits by asset code, for each asset with a non-zero balance."""
     proofs: tuple[ProvenRecord, ProvenRecord]
-    """The account's record and that of the rules: `record_to_bytes` writes them as files that verify."""
+    """Proofs of the account record and the rules record. `record_to_bytes` encodes them as
+    verifiable files.
+    """
 
     __repr__ = readable
 
     def __str__(self) -> str:
-        return "\n".join(map(str, self.assets.values())) or "this account holds nothing"
+        return "\n".join(map(str, self.assets.values())) or "this account has no funds"
 
 
 def limits_of(
     account: AccountId, record: ProvenRecord, rules: ProvenRecord, terms: Terms
 ) -> Limits:
-    """Return what an account may send. The two records were verified. `Refused(UNKNOWN_ACCOUNT)` if there is no such account."""
+    """Compute an account's limits from its verified account and rules records. Raises
+    `Refused(UNKNOWN_ACCOUNT)` if the account does not exist.
+    """
     if record.value is None:
         raise Refused(RejectReason.UNKNOWN_ACCOUNT)
     header = record.block.header
@@ -114,14 +139,16 @@ def limits_of(
 
 
 def _hours(window: object, time_ms: int) -> dict[int, int]:
-    """Return what an account sent in each hour that still counts: number of the hour → minor units."""
+    """Return the minor units sent in each hour that is still in the window, by hour number."""
     hour, current_minor, _, earlier = msgspec.convert(window, _Window)
     oldest = time_ms // HOUR_MS - HOURS + 1
     return {at: minor for at, minor in (*earlier, (hour, current_minor)) if at >= oldest}
 
 
 _Window: TypeAlias = tuple[int, int, int, tuple[tuple[int, int], ...]]
-"""As `contracts.aml.rolling_window` writes it: the last hour, what left in it, the sum of the earlier ones, each of these."""
+"""An AML window as encoded by `contracts.aml.windows`: the latest hour, its amount, the total of
+the earlier hours, and their individual amounts.
+"""
 
 
 def _of_asset(

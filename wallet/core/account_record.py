@@ -1,6 +1,8 @@
-"""Reads an account's record from the proven bytes of the state map; the AML rules' windows are skipped.
+"""Decodes an account record from the verified bytes in the state map. The AML windows are left
+undecoded.
 
-The format is in docs/reference/wire-formats.md. An unknown version is refused, so that no balance is guessed.
+docs/formats.md defines the format. Unknown versions are rejected, so that a balance is never
+misread.
 """
 
 from typing import Annotated, Any, Literal
@@ -14,13 +16,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import AssetCode, KeyBytes
 
 RECORD_BYTES_MAX = 65_536
-"""64 assets with full windows need about 40,000 bytes."""
+"""Maximum size of an account record. 64 assets with full AML windows take about 40,000 bytes."""
 
 Minor = Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
 
 
 class AccountRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Balances in minor units by asset code."""
+    """An account's state on the ledger. Balances are in minor units, by asset code."""
 
     format: Literal[1]
     participant: int
@@ -31,21 +33,21 @@ class AccountRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     balances: tuple[tuple[AssetCode, Minor], ...]
     sent: tuple[tuple[AssetCode, Any], ...]
     began: Minor = 0
-    """Payments that ever began to wait for a person."""
+    """Number of the account's payments that have ever been held for review."""
     ended: Minor = 0
-    """Those of them that wait no more."""
+    """Number of those holds that have ended."""
 
 
 _decoder = msgspec.msgpack.Decoder(AccountRecord)
 
 
 def account_key(account: bytes) -> bytes:
-    """The account's key in the state map."""
+    """Return the state map key of an account."""
     return b"account/" + account
 
 
 def read(value: bytes) -> AccountRecord:
-    """`Refused(MALFORMED)` for bytes that are no account record of this format."""
+    """Decode an account record. Raises `Refused` if it is too large or malformed."""
     if len(value) > RECORD_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(value), bytes_max=RECORD_BYTES_MAX)
     try:

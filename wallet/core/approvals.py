@@ -1,8 +1,9 @@
-"""Collects signatures for an account with several keys: a file is passed on, and each approver adds a signature.
+"""Approval files, which collect the signatures for a multi-signature account as they are passed
+from signer to signer.
 
-The file is not trusted: whoever opens it sees the fields that will be signed, and its digest and every signature in it are
-checked. It is complete with exactly `threshold` signatures, sorted by key.
-Not here: which keys an account really has (the ledger decides at execution).
+The file is untrusted. Each signer sees the fields to be signed, and the digest and all signatures
+are verified on loading. The finished transaction has exactly `threshold` signatures, sorted by key.
+The ledger checks at execution whether the keys belong to the account.
 """
 
 from dataclasses import dataclass, replace
@@ -24,31 +25,52 @@ from tallystick.wallet.errors import own_errors
 from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX = 4 * bounds.TRANSACTION_BYTES_MAX
-"""An approval file: the transaction in hex, twice its bytes, and ten keys."""
+"""Maximum size of an approval file. It holds the transaction in hex, which doubles its size, and up
+to ten keys.
+"""
 
 
 class Signer(Protocol):
-    """Holds one key. It is given the transaction too, so that a device can show the fields before it signs."""
+    """An object that signs transactions with one key.
+
+    It receives the transaction as well as the digest, so that a hardware device can display the
+    fields before signing.
+    """
 
     @property
     def key(self) -> bytes:
-        """33 bytes, compressed secp256k1."""
+        """The compressed secp256k1 public key (33 bytes)."""
         ...
 
     def sign(self, digest: TxDigest, transaction: Transaction) -> bytes:
-        """64 bytes r‖s over the digest. High s, as cloud key services give it for every second signature, is brought to its low form."""
+        """Sign a transaction digest.
+
+        Args:
+            digest: The EIP-712 digest to sign.
+            transaction: The transaction that the digest belongs to, for display.
+
+        Returns:
+            The 64-byte signature r‖s. A high s, which cloud key services return about half the
+            time, is allowed; the wallet normalizes it.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """A transaction for which signatures are collected. `signatures`: pairs of key and 64 bytes, all verified."""
+    """A transaction and the signatures collected for it so far.
+
+    Attributes:
+        digest: The digest that each approver signs.
+        threshold: Number of signatures required.
+        signatures: Verified pairs of public key and 64-byte signature.
+    """
 
     transaction: Transaction
-    """Without witnesses."""
+    """The transaction without signatures."""
     digest: TxDigest
     keys: tuple[bytes, ...]
-    """Who may approve, sorted."""
+    """Public keys that may sign, in sorted order."""
     threshold: int
     signatures: tuple[tuple[bytes, bytes], ...] = ()
 
@@ -56,11 +78,12 @@ class Approval:
 
     @property
     def missing(self) -> int:
-        """Signatures that are still wanted."""
+        """Number of signatures still required."""
         return max(0, self.threshold - len(self.signatures))
 
     @property
     def complete(self) -> bool:
+        """Whether enough signatures have been collected."""
         return self.missing == 0
 
 
@@ -68,7 +91,7 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Literal["tallystick/approval"]
     version: Literal[1]
     transaction: str
-    """Hex of the encoding, with the signatures collected so far as its witnesses."""
+    """The encoded transaction in hex, including the signatures collected so far."""
     keys: tuple[str, ...]
     threshold: int
 
@@ -81,39 +104,60 @@ _decoder = msgspec.json.Decoder(_File)
 def request(
     transaction: Transaction, digester: Digester, keys: tuple[bytes, ...], threshold: int
 ) -> Approval:
-    """An approval without signatures. `Refused` unless 1 ≤ threshold ≤ number of distinct, valid keys."""
+    """Start an approval that has no signatures yet.
+
+    Args:
+        transaction: The transaction to approve. Existing signatures are discarded.
+        digester: The network's digester.
+        keys: Public keys that may sign.
+        threshold: Number of signatures required.
+
+    Raises:
+        NotSent: The keys are invalid or not distinct, or `threshold` is not between 1 and their
+            number.
+    """
     ordered = account_keys(keys, threshold)
     bare = msgspec.structs.replace(transaction, witnesses=())
     return Approval(bare, digester.digest(bare), ordered, threshold)
 
 
 def sign(approval: Approval, signer: Signer) -> Approval:
-    """Add one approver's signature; asking the same approver again changes nothing."""
+    """Return the approval with `signer`'s signature added. Signing twice with the same key counts
+    once.
+    """
     return add(approval, signer.key, signer.sign(approval.digest, approval.transaction))
 
 
 @own_errors
 def add(approval: Approval, key: bytes, signature: bytes) -> Approval:
-    """Add a signature made elsewhere, in its low form. `Refused` if the key may not approve or the signature is not genuine."""
+    """Return the approval with an externally produced signature added, normalized to low s.
+
+    Raises:
+        NotSent: The key is not allowed to sign, or the signature is invalid.
+    """
     if key not in approval.keys:
         raise Refused(
-            RejectReason.WRONG_KEYS, f"key {key.hex()} is not among those that may approve"
+            RejectReason.WRONG_KEYS,
+            f"key {key.hex()} is not one of the keys that may approve this transaction",
         )
     signature = low_s(signature)
     if not verify_spend(key, approval.digest, signature):
-        raise Refused(
-            RejectReason.BAD_SIGNATURE, f"the signature of key {key.hex()} is not genuine"
-        )
+        raise Refused(RejectReason.BAD_SIGNATURE, f"the signature of key {key.hex()} is invalid")
     others = tuple(pair for pair in approval.signatures if pair[0] != key)
     return replace(approval, signatures=tuple(sorted((*others, (key, signature)))))
 
 
 @own_errors
 def merge(one: Approval, other: Approval) -> Approval:
-    """Both files' signatures. `Refused` unless they are about the same transaction and approvers."""
+    """Return an approval with the signatures of both `one` and `other`.
+
+    Raises:
+        NotSent: The approvals differ in their transaction, keys or threshold.
+    """
     if (one.digest, one.keys, one.threshold) != (other.digest, other.keys, other.threshold):
         raise Refused(
-            RejectReason.BAD_FIELD, "the two files are not about the same transaction and approvers"
+            RejectReason.BAD_FIELD,
+            "the two approval files have different transactions or approvers",
         )
     merged = one
     for key, signature in other.signatures:
@@ -123,7 +167,11 @@ def merge(one: Approval, other: Approval) -> Approval:
 
 @own_errors
 def finished(approval: Approval) -> Transaction:
-    """The signed transaction: the first `threshold` signatures by key. `Refused` while some are missing."""
+    """Return the signed transaction, with the first `threshold` signatures in key order.
+
+    Raises:
+        NotSent: Signatures are missing.
+    """
     if not approval.complete:
         raise Refused(
             RejectReason.NO_SIGNATURE,
@@ -133,19 +181,21 @@ def finished(approval: Approval) -> Transaction:
 
 
 def signed_by(transaction: Transaction, digest: TxDigest, signer: Signer) -> Transaction:
-    """The transaction, signed by one key alone."""
+    """Return `transaction` signed by `signer` alone."""
     return _with(transaction, ((signer.key, low_s(signer.sign(digest, transaction))),))
 
 
 def of_signed(transaction: Transaction, digester: Digester) -> Approval:
-    """A complete approval for a transaction that is signed already, so that its file can be handed in again."""
+    """Wrap an already signed transaction in a complete approval, so that it can be resubmitted from
+    a file.
+    """
     signatures = tuple((each.key, each.signature) for each in transaction.witnesses)
     bare = request(transaction, digester, tuple(key for key, _ in signatures), len(signatures))
     return replace(bare, signatures=signatures)
 
 
 def to_bytes(approval: Approval) -> bytes:
-    """The file's content: JSON, one line."""
+    """Encode an approval as one line of JSON."""
     carried = _with(approval.transaction, approval.signatures)
     keys = tuple(key.hex() for key in approval.keys)
     return (
@@ -158,7 +208,11 @@ def to_bytes(approval: Approval) -> bytes:
 
 @own_errors
 def from_bytes(content: bytes, digester: Digester) -> Approval:
-    """Read a file and check every signature in it. `Refused` for anything that is not a sound approval file."""
+    """Decode an approval file and verify every signature in it.
+
+    Raises:
+        NotSent: The file is too large or malformed, or contains an invalid signature.
+    """
     if len(content) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(content), bytes_max=FILE_BYTES_MAX)
     try:

@@ -1,6 +1,7 @@
-"""Says in words what a change does, for whoever is to sign it: from the signed fields alone, and beside them what holds now.
+"""Describes a governance change in plain English for its signers, from the signed fields and, if
+available, the current state.
 
-Not here: how a change is built (`change_plan`).
+`change_plan` builds the change.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,46 +30,54 @@ from tallystick.wallet.core.tx_builder import Terms
 DAY_MS: Final = 86_400_000
 
 PEOPLE_DECIDE: Final = 2
-"""Rule R02: without it, nobody is asked."""
+"""Rule R02, the limit up to which payments can be held for review. Without it, no payment is
+held.
+"""
 FRAUD_SCORE: Final = 28
-"""Rule R28: its limit is a `ScoreRule`, not an amount."""
+"""Rule R28, the fraud score rule. Its limit is a `ScoreRule`, not an amount."""
 SPAN: Final = {
     1: "in one payment",
-    PEOPLE_DECIDE: "in one payment that a person lets go",
+    PEOPLE_DECIDE: "in one payment released by a reviewer",
     4: "within 24 hours",
     FRAUD_SCORE: "by the fraud score",
 }
-"""What the limit of a rule is about."""
+"""Phrase that describes the scope of each rule's limit, by rule number."""
 
 DUTIES: Final = {
-    GOVERNOR: "gives roles away, adds assets, changes the members and raises the level",
-    COMPLIANCE: "decides limits and tiers",
-    SUCCESSOR: "may take the governor's place after {days} days without a sign of life",
-    **dict.fromkeys(SERVICES.values(), "is the service that speaks about payments: {subject}"),
+    GOVERNOR: "assigns roles, adds assets, changes the validator set and upgrades the protocol",
+    COMPLIANCE: "sets limits and tiers",
+    SUCCESSOR: "may replace the governor after {days} days without activity by the governor",
+    **dict.fromkeys(
+        SERVICES.values(), "is the approved service for this type of attestation: {subject}"
+    ),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Present:
-    """What holds now, as proven records say it. Empty where nobody asked."""
+    """The current governance state, from verified state records. Fields that were not queried are
+    empty.
+    """
 
     height: int = 0
     limits: tuple[Limit, ...] = ()
     roles: Mapping[str, RoleRecord] = field(default_factory=lambda: MappingProxyType({}))
-    """Those that were given away."""
+    """Records of the roles that have been assigned."""
     accounts: Mapping[bytes, AccountRecord | None] = field(
         default_factory=lambda: MappingProxyType({})
     )
-    """None: there is no such account. Those that the nodes did not show are missing."""
+    """Account records, with None for accounts that do not exist. Accounts that the nodes did not
+    disclose are omitted.
+    """
     tiers: Mapping[bytes, TierRecord] = field(default_factory=lambda: MappingProxyType({}))
-    """Accounts whose tier was changed before."""
+    """Tier records of the accounts whose tier has been changed before."""
 
 
 class Names:
-    """Calls accounts by the names of their banks, as far as the genesis document tells them."""
+    """Formats account and participant ids with the bank names from the genesis document."""
 
     def __init__(self, genesis: Genesis | None) -> None:
-        """None: nobody has a name."""
+        """Load the names from `genesis`. If it is None, only ids are shown."""
         self._banks: dict[int, str] = {}
         self._roots: dict[bytes, str] = {}
         if genesis is None:
@@ -81,23 +90,29 @@ class Names:
         return self._banks.get(number, f"participant {number}")
 
     def short(self, account: bytes) -> str:
-        """`Alder` for a root account, else the beginning of its hex."""
+        """Return the bank's name for a root account, or an abbreviated hex id for any other
+        account.
+        """
         return self._roots.get(account) or f"{account.hex()[:12]}…"
 
     def account(self, account: bytes) -> str:
-        """`Alder's own account 1f0a…` for a root account, else its hex alone."""
+        """Return a full description of an account: its hex id, plus the bank's name for a root
+        account.
+        """
         name = self._roots.get(account)
         return f"{name}'s own account {account.hex()}" if name else f"account {account.hex()}"
 
 
 def grouped_amount(minor: int, asset: str, terms: Terms) -> str:
-    """An amount with its asset, and with a comma between thousands, so that nobody has to count zeros."""
+    """Format an amount with thousands separators and its asset code."""
     whole, point, fraction = money.format_amount(minor, terms.decimals(asset)).partition(".")
     return f"{int(whole):,}{point}{fraction} {asset}"
 
 
 def written_limit(rule: int, limit_minor: int, asset: str, terms: Terms) -> str:
-    """A limit as its rule means it: an amount with its asset, or what follows from a fraud score."""
+    """Format a rule's limit: an amount with its asset code, or the fraud score settings for rule
+    R28.
+    """
     return (
         score_rule(limit_minor)
         if rule == FRAUD_SCORE
@@ -106,15 +121,15 @@ def written_limit(rule: int, limit_minor: int, asset: str, terms: Terms) -> str:
 
 
 def score(points: int) -> str:
-    """`72.5 %` of 7,250 basis points."""
+    """Format basis points as a percentage, such as `72.5 %` for 7,250."""
     return f"{money.format_amount(points, 2).rstrip('0').rstrip('.')} %"
 
 
 def score_rule(limit: int) -> str:
-    """A limit of rule R28 in short: `from 80 %: wait; no score within 50 ms: pass`, or `off`."""
+    """Summarize an R28 limit, such as `from 80 %: wait; no score within 50 ms: pass` or `off`."""
     rule = ScoreRule.of(limit)
     if rule is None:
-        return "off" if limit == SCORES_OFF else f"not known ({limit})"
+        return "off" if limit == SCORES_OFF else f"unknown ({limit})"
     high, none = "wait" if rule.high_waits else "note", "wait" if rule.none_waits else "pass"
     return f"from {score(rule.high_points)}: {high}; no score within {rule.within_ms} ms: {none}"
 
@@ -122,11 +137,16 @@ def score_rule(limit: int) -> str:
 def sentences_of(
     change: Change, terms: Terms, names: Names, now: Present | None = None
 ) -> Iterator[str]:
-    """Yield a sentence for each thing that the change does. `now` adds what holds today."""
+    """Yield one sentence for each item in a change. If `now` is given, include the current
+    values.
+    """
     for asset in change.assets:
         cap = grouped_amount(asset.supply_cap_minor, asset.code, terms)
         places = terms.decimals(asset.code)
-        yield f"{asset.code} becomes an asset with {places} decimal places. {names.bank(asset.issuer)} issues it, at most {cap} in all."
+        yield (
+            f"{asset.code} becomes an asset with {places} decimal places. "
+            f"{names.bank(asset.issuer)} issues it, up to a supply cap of {cap}."
+        )
     for limit in change.limits:
         said = f"Accounts of tier {limit.tier} may send at most {grouped_amount(limit.limit_minor, limit.asset, terms)} {SPAN.get(limit.rule, f'by rule R{limit.rule:02}')}"
         if limit.rule == FRAUD_SCORE:
@@ -134,32 +154,37 @@ def sentences_of(
         yield f"{said}{_since(limit, now)}.{_before(limit, now, terms) if now is not None else ''}{_beside(limit, change, now, terms)}{_who_looks(limit, change, now, terms)}"
     for tier in change.tiers:
         account = now.accounts.get(tier.holder) if now is not None else None
-        before = f" Now it has tier {account.tier}." if account is not None else ""
-        yield f"{_capital(names.account(tier.holder))} gets tier {tier.tier}, and its limits, at once.{before}"
+        before = f" Its current tier is {account.tier}." if account is not None else ""
+        yield (
+            f"{_capital(names.account(tier.holder))} moves to tier {tier.tier}, whose limits apply "
+            f"immediately.{before}"
+        )
     for role in change.roles:
         duty = DUTIES.get(role.role, "").format(days=role.after_ms // DAY_MS, subject=role.role)
         yield f"{_capital(names.account(role.holder))} becomes {role.role}{': it ' + duty if duty else ''}.{_holder(role.role, now, names)}"
     if not (change.assets or change.limits or change.tiers or change.roles):
-        yield "Nothing changes: this is a sign of life of the governor."
+        yield "Nothing changes: this only shows that the governor is active."
 
 
 def _scored(limit: NewLimit) -> str:
     who = f"{limit.asset} from accounts of tier {limit.tier}"
     rule = ScoreRule.of(limit.limit_minor)
     if limit.limit_minor == SCORES_OFF:
-        return f"No fraud score is asked for payments of {who}"
+        return f"No fraud score is requested for payments of {who}"
     if rule is None:
         return f"Rule R28 becomes {limit.limit_minor}, which this release cannot read, for payments of {who}"
-    high = "has a person look at the payment" if rule.high_waits else "is only noted"
-    none = "a person has to look" if rule.none_waits else "the payment passes"
+    high = "holds the payment for review" if rule.high_waits else "is only recorded"
+    none = "the payment is held for review" if rule.none_waits else "the payment passes"
     return (
-        f"Payments of {who} that may wait get a fraud score, for which nodes wait {rule.within_ms} ms. "
-        f"A score of {score(rule.high_points)} or more {high}; without a score {none}"
+        f"Holdable payments of {who} get a fraud score, for which nodes wait {rule.within_ms} "
+        f"ms. A score of {score(rule.high_points)} or more {high}; without a score {none}"
     )
 
 
 def _who_looks(limit: NewLimit, change: Change, now: Present | None, terms: Terms) -> str:
-    """Say up to which amount a rule about scores can have a person look: above it, a score is only noted."""
+    """Return a sentence on the amount up to which the fraud score rule can hold payments. Above it,
+    the score is only recorded.
+    """
     rule = ScoreRule.of(limit.limit_minor) if limit.rule == FRAUD_SCORE else None
     if now is None or rule is None or not (rule.high_waits or rule.none_waits):
         return ""
@@ -168,8 +193,11 @@ def _who_looks(limit: NewLimit, change: Change, now: Present | None, terms: Term
     for each in known:
         if (each.rule, each.asset, each.tier) == (PEOPLE_DECIDE, limit.asset, limit.tier):
             most = grouped_amount(each.limit_minor, limit.asset, terms)
-            return f" People decide up to {most}; a larger payment does not wait for its score."
-    return " No payment waits for its score until people_decide is set."
+            return (
+                f" Payments up to {most} can be held for review; a larger payment is not held "
+                "because of its score."
+            )
+    return " No payment is held because of its score until people_decide is set."
 
 
 def _since(limit: NewLimit, now: Present | None) -> str:
@@ -180,7 +208,9 @@ def _since(limit: NewLimit, now: Present | None) -> str:
 
 
 def _before(limit: NewLimit, now: Present, terms: Terms) -> str:
-    """Say what holds in the next block, and what has been decided for later: a new decision cancels all that would begin after it."""
+    """Describe the current limit and any scheduled ones. A new limit cancels those that would start
+    at or after its own start.
+    """
     next_height = now.height + 1
     decided = [
         each
@@ -188,11 +218,14 @@ def _before(limit: NewLimit, now: Present, terms: Terms) -> str:
         if (each.rule, each.asset, each.tier) == (limit.rule, limit.asset, limit.tier)
     ]
     holding = in_force(decided, next_height)
-    said = " Until now no limit is set, so none of their payments passes."
+    said = " Currently no limit is set, so all their payments are rejected."
     if limit.rule == PEOPLE_DECIDE:
-        said = " Until now nobody is asked: what another limit does not let pass is refused."
+        said = (
+            " Currently no payments are held for review: a payment that exceeds another limit is "
+            "rejected."
+        )
     elif limit.rule == FRAUD_SCORE:
-        said = " Until now no score is asked for."
+        said = " Currently no score is requested."
     for each in holding:
         said = f" Now: {written_limit(each.rule, each.limit_minor, limit.asset, terms)}, since block {each.from_height}."
     begins = max(limit.from_height, next_height)
@@ -205,7 +238,9 @@ def _before(limit: NewLimit, now: Present, terms: Terms) -> str:
 
 
 def _beside(limit: NewLimit, change: Change, now: Present | None, terms: Terms) -> str:
-    """Say it if the limit for 24 hours lets no payment come near the one for a payment; the other one of the two stays as it is."""
+    """Return a warning if the change leaves the per-payment limit above the 24-hour limit, while
+    changing only one of the two.
+    """
     other = {1: 4, 4: 1}.get(limit.rule, 0)
     named = (other, limit.asset, limit.tier)
     if now is None or any((each.rule, each.asset, each.tier) == named for each in change.limits):
@@ -215,7 +250,10 @@ def _beside(limit: NewLimit, change: Change, now: Present | None, terms: Terms) 
     for standing in in_force(decided, height):
         payment, day = (limit, standing) if limit.rule == 1 else (standing, limit)
         if payment.limit_minor > day.limit_minor:
-            return f" No payment above {grouped_amount(day.limit_minor, limit.asset, terms)} passes then, since that is the limit for 24 hours."
+            return (
+                " The 24-hour limit still rejects any payment above "
+                f"{grouped_amount(day.limit_minor, limit.asset, terms)}."
+            )
     return ""
 
 

@@ -1,4 +1,5 @@
-"""Reads the file in which people write what is to change: TOML, as editors and office programs really save it.
+"""Parses change files, which are TOML, tolerating the changes that editors and office programs make
+to text.
 
     [[limit]]
     asset = "USD"
@@ -6,8 +7,8 @@
     one_payment = "10,000.00"
     in_24_hours = "50,000.00"
 
-Decided here: which tables and fields there are, and that a fault names its line and its cause. Not here: whether the network has the asset
-or the account (`wishes`).
+This module defines the tables and fields, and reports each error with its line number.
+`change_plan` checks that the assets and accounts exist.
 """
 
 import re
@@ -24,7 +25,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.text_encoding import utf8_of
 
 FILE_BYTES_MAX: Final = 256 * 1024
-"""A change has about a hundred entries at most."""
+"""Maximum size of a change file. A change has at most about a hundred entries."""
 
 FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": (
@@ -43,7 +44,7 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "asset": ("code", "issuer", "supply_cap"),
     "role": ("role", "holder", "after_days"),
 }
-"""Tables of the file, and the fields of each."""
+"""The allowed fields of each table in a change file."""
 
 NEEDED: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": ("asset", "tier"),
@@ -59,12 +60,12 @@ _QUOTES: Final = str.maketrans(
         **dict.fromkeys("\u00a0\u202f\u2009", " "),
     }
 )
-"""What office programs make of quotation marks and blanks."""
+"""Translation of typographic quotes and spaces to ASCII."""
 
 _NUMBER: Final = re.compile(
     r"(\s*[\w-]+\s*=\s*)([A-Z€£$¥]*\s*\d[\d.,'’ \u00a0\u202f\u2009]*?)(\s*(?:#.*)?)"
 )
-"""A field whose value is an amount without quotation marks."""
+"""Matches a field whose value is an unquoted amount."""
 
 _HEAD: Final = re.compile(r"\s*\[\[?\s*([\w-]+)\s*\]\]?")
 _FIELD: Final = re.compile(r"\s*\"?([\w-]+)\"?\s*=")
@@ -80,25 +81,29 @@ _OTHER_FILES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One table of the file: its fields as text, and the line of each."""
+    """One table of a change file, with its field values as text and their line numbers."""
 
     table: str
     values: Mapping[str, str]
     lines: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
-    """By field, and of the table itself under ""; empty if it came from no file."""
+    """Line numbers by field name, with the table header under "". Empty if the entry did not come
+    from a file.
+    """
 
     def fault(self, name: str, sentence: str) -> NoReturn:
-        """Raise `Refused` with the line of this field."""
+        """Raise `Refused` with the line number of the field `name`."""
         refuse(self.lines.get(name) or self.lines.get("", 0), sentence)
 
 
 def refuse(line: int, sentence: str) -> NoReturn:
-    """Raise `Refused(BAD_FIELD)`. `line` 0: the fault has none."""
+    """Raise `Refused(BAD_FIELD)`, prefixing the message with the line number unless `line` is 0."""
     raise Refused(RejectReason.BAD_FIELD, f"line {line}: {sentence}" if line else sentence)
 
 
 def read_entries(content: bytes) -> tuple[Entry, ...]:
-    """Return the tables of a file. `Refused` with line and cause for what cannot be meant."""
+    """Parse a change file into its tables. Raises `Refused` with the line number and cause if the
+    file is invalid.
+    """
     text = _text_of(content)
     try:
         document = tomllib.loads(text, parse_float=str)
@@ -114,7 +119,10 @@ def read_entries(content: bytes) -> tuple[Entry, ...]:
 def entries_of(
     document: Mapping[str, Any], lines: Sequence[tuple[str, Mapping[str, int]]] = ()
 ) -> tuple[Entry, ...]:
-    """Return the tables of a document of the same shape. `lines`: of each table in the file's order, its name and its fields' lines."""
+    """Validate a parsed change document and return its tables.
+
+    `lines` gives each table's name and the line numbers of its fields, in file order.
+    """
     entries = []
     for table, given in document.items():
         places = [found for name, found in lines if name == table]
@@ -122,14 +130,15 @@ def entries_of(
             line = places[0].get("", 0) if places else _top_line(lines, table)
             refuse(
                 line,
-                f"{table!r} is not known{_meant(table, FIELDS)}. There are {_listed('[[{}]]', FIELDS)}",
+                f"unknown table {table!r}{_meant(table, FIELDS)}. Valid tables are "
+                f"{_listed('[[{}]]', FIELDS)}",
             )
         rows = given if isinstance(given, Sequence) and not isinstance(given, str) else [given]
         for number, row in enumerate(rows):
             place = places[number] if number < len(places) else {}
             entries.append(_entry(table, row, place))
     if not entries:
-        refuse(0, f"nothing is to change: the file has none of {_listed('[[{}]]', FIELDS)}")
+        refuse(0, f"nothing to change: the file has none of {_listed('[[{}]]', FIELDS)}")
     order = {id(found): at for at, (_, found) in enumerate(lines)}
     return tuple(sorted(entries, key=lambda each: order.get(id(each.lines), 0)))
 
@@ -138,15 +147,15 @@ def _entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
     if not isinstance(row, Mapping):
         refuse(
             lines.get("", 0),
-            f"{table} is a table: write [[{table}]] on a line of its own, and its fields below",
+            f"{table} must be a table: write [[{table}]] on its own line, with its fields below",
         )
     entry = Entry(table, {name: _text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:
             sentence = f"{name!r} is not a field of [[{table}]]{_meant(name, FIELDS[table])}"
-            entry.fault(name, f"{sentence}. It has {_listed('{}', FIELDS[table])}")
+            entry.fault(name, f"{sentence}. Valid fields are {_listed('{}', FIELDS[table])}")
         if isinstance(value, bool) or not isinstance(value, str | int | Decimal):
-            entry.fault(name, f"{name} is a text or a number, not {_text(value)}")
+            entry.fault(name, f"{name} must be a string or a number, not {_text(value)}")
         if not entry.values[name]:
             entry.fault(name, f"{name} is empty")
     for name in NEEDED[table]:
@@ -170,7 +179,7 @@ def _meant(name: str, known: Sequence[str] | Mapping[str, object]) -> str:
 
 
 def _text_of(content: bytes) -> str:
-    """The file's text with the line ends of TOML."""
+    """Decode a change file and normalize its line endings."""
     if len(content) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(content), bytes_max=FILE_BYTES_MAX)
     for begins, name in _OTHER_FILES:
@@ -185,7 +194,7 @@ def _text_of(content: bytes) -> str:
 
 
 def _plain_line(line: str) -> str:
-    """The line with plain quotation marks, and an amount that has none in them."""
+    """Replace typographic quotes in a line with ASCII quotes, and quote an unquoted amount."""
     number = _NUMBER.fullmatch(line)
     if number is not None:
         return f'{number[1]}"{number[2].strip()}"{number[3]}'
@@ -193,7 +202,9 @@ def _plain_line(line: str) -> str:
 
 
 def _lines_of(text: str) -> Iterator[tuple[str, dict[str, int]]]:
-    """Each table's name, and the line of each of its fields; what stands above the first table has no name."""
+    """Yield each table's name and the line numbers of its fields. Fields before the first table are
+    yielded under an empty name.
+    """
     name, lines = "", {"": 0}
     for number, line in enumerate(text.split("\n"), start=1):
         if head := _HEAD.match(line):
@@ -209,22 +220,24 @@ def _top_line(lines: Sequence[tuple[str, Mapping[str, int]]], name: str) -> int:
 
 
 def _refuse_syntax(text: str, said: str) -> NoReturn:
-    """Say what is wrong with a line that is no TOML, as far as it can be told."""
+    """Raise `Refused` for a TOML syntax error, with a plain explanation where the cause can be
+    determined.
+    """
     place = _PLACE.search(said)
     rows = text.split("\n")
     number = int(place[1]) if place and place[1] else len(rows)
     line = rows[number - 1].strip() if number <= len(rows) else ""
     cause = _PLACE.sub("", said)
     if cause.startswith("Cannot overwrite"):
-        cause = "this field stands twice in one table"
+        cause = "this field appears twice in the same table"
     elif cause.startswith("Cannot declare"):
-        cause = "write [[…]] with two brackets where there are several"
+        cause = "use double brackets [[…]] for a table that is repeated"
     elif line.endswith("="):
         cause = "the value is missing"
     elif line.count('"') % 2:
         cause = "a quotation mark is missing"
     elif "=" in line and line.partition("=")[2].strip()[:1].isalpha():
-        cause = "a text stands between quotation marks"
+        cause = "text values must be in quotation marks"
     elif line and "=" not in line and not line.startswith("["):
-        cause = "a field is written as name = value"
+        cause = "fields must be written as name = value"
     refuse(number, f"{cause}: {line[:80]}" if line else cause)

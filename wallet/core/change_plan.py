@@ -1,8 +1,10 @@
-"""Makes one change of what people wrote and of what holds now.
+"""Builds a governance change from the entries of a change file and the current ledger state.
 
-A change names the digest of each value that it replaces, so it is built on proven records; if one of them changes before it settles, the
-ledger rejects it as STALE. Decided here: what a name, an amount or a tier means. Not here: how the file is read (`change_file`), where the
-records come from (`wallet._api.governance`).
+A change includes the digest of each value that it replaces, so it is built from verified state
+records. If one of them changes before the transaction settles, the ledger rejects it as STALE.
+
+This module interprets names, amounts and tiers. `change_file` parses the file, and the wallet's
+governance API fetches the records.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,15 +34,15 @@ from tallystick.wallet.core.tx_builder import Parts, Terms
 from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
 
 RULES: Final = {"one_payment": 1, "people_decide": 2, "in_24_hours": 4, "fraud_score": FRAUD_SCORE}
-"""Field of the file → number of the rule whose limit it is."""
+"""AML rule number for each limit field of a change file."""
 AMOUNTS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap")
 
 SILENCE_DAYS: Final = 30
-"""Without a sign of life of the governor, unless the file says otherwise."""
+"""Default number of days without activity by the governor after which a successor may take over."""
 
 
 class Reading:
-    """Turns entries into parts of a change, for one network."""
+    """Converts change file entries to the parts of a `Change` for one network."""
 
     def __init__(self, genesis: Genesis, terms: Terms, entries: Sequence[Entry]) -> None:
         self._genesis, self._terms, self._entries = genesis, terms, entries
@@ -53,12 +55,14 @@ class Reading:
         self._added = {entry.values["code"] for entry in entries if entry.table == "asset"}
 
     def accounts(self) -> set[AccountId]:
-        """Return the accounts whose records are needed: those that get a tier or a role."""
+        """Return the accounts that are assigned a tier or role, whose records must be fetched."""
         tiers = [self._account(each, "account") for each in self._of("account")]
         return {*tiers, *(self._account(each, "holder") for each in self._of("role"))}
 
     def parts(self, now: Present) -> Parts:
-        """Return what is to change. `Refused` with line and cause where the network has no such thing."""
+        """Return the parts of the change. Raises `Refused` with the line number and cause if an
+        entry is invalid for this network.
+        """
         assets = [self._asset(entry) for entry in self._of("asset")]
         limits = list(chain.from_iterable(self._limits(each, now) for each in self._of("limit")))
         tiers = [(entry, self._tier(entry, now)) for entry in self._of("account")]
@@ -78,7 +82,11 @@ class Reading:
             ("new assets", assets, bounds.ASSETS_ADDED_MAX),
         ):
             if len(found) > most:
-                refuse(0, f"one change has at most {most} {name}, not {len(found)}: make two files")
+                refuse(
+                    0,
+                    f"a change can have at most {most} {name}, but this one has {len(found)}: "
+                    "split the file",
+                )
         return Parts(
             tuple(
                 sorted(
@@ -114,7 +122,9 @@ class Reading:
             yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced(before))
 
     def _check_reachable(self, limits: Sequence[tuple[Entry, NewLimit]]) -> None:
-        """Refuse a limit for one payment that is above the one for 24 hours: no payment could come near it, so one of the two is misspelt."""
+        """Reject a per-payment limit that exceeds the 24-hour limit. It could never be reached, so
+        one of the two is probably a typo.
+        """
         of_a_day = {(each.asset, each.tier): each for _, each in limits if each.rule == RULES["in_24_hours"]}  # fmt: skip
         for entry, each in limits:
             day = of_a_day.get((each.asset, each.tier))
@@ -123,7 +133,8 @@ class Reading:
             one, all_ = (grouped_amount(limit.limit_minor, limit.asset, self._terms) for limit in (each, day))  # fmt: skip
             entry.fault(
                 "one_payment",
-                f"one payment may be {one}, and all of 24 hours together only {all_}: correct one of the two",
+                f"the per-payment limit of {one} exceeds the 24-hour limit of {all_}: correct "
+                "one of them",
             )
 
     def _tier(self, entry: Entry, now: Present) -> NewTier:
@@ -138,20 +149,21 @@ class Reading:
         ):
             entry.fault(
                 "code",
-                f"{code!r} is not the code of an asset: 3 to 12 capital letters and digits, such as GBP",
+                f"{code!r} is not a valid asset code: use 3 to 12 capital letters and digits, "
+                "such as GBP",
             )
         if code in self._terms.exponents:
-            entry.fault("code", f"{code} is on this network already")
+            entry.fault("code", f"{code} already exists on this network")
         name = entry.values["issuer"]
         issuer = self._bank(name)
         if issuer is None:
-            entry.fault("issuer", f"{name!r} is no participant: {self._banks()}")
+            entry.fault("issuer", f"{name!r} is not a participant: {self._banks()}")
         return NewAsset(code, issuer, self._minor(entry, "supply_cap", code, 1))
 
     def _role(self, entry: Entry, now: Present) -> NewRole:
         role = entry.values["role"].lower()
         if role not in ROLES:
-            entry.fault("role", f"there is no role {role!r}: there are {', '.join(ROLES)}")
+            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(ROLES)}")
         holder = self._account(entry, "holder")
         self._check_there(entry, "holder", holder, now)
         after_ms = 0
@@ -162,10 +174,10 @@ class Reading:
                 else SILENCE_DAYS
             )
             if not days:
-                entry.fault("after_days", "a successor waits for at least a day")
+                entry.fault("after_days", "after_days must be at least 1")
             after_ms = days * DAY_MS
         elif "after_days" in entry.values:
-            entry.fault("after_days", "only a successor waits")
+            entry.fault("after_days", "after_days applies only to the successor role")
         return NewRole(role, holder, after_ms, replaced(now.roles.get(role)))
 
     def _check_there(self, entry: Entry, name: str, account: AccountId, now: Present) -> None:
@@ -182,7 +194,9 @@ class Reading:
             entry.fault(name, refused.detail)
 
     def _account(self, entry: Entry, name: str) -> AccountId:
-        """An account by its hex, or a participant's own by the participant's name."""
+        """Parse a field as an account id in hex, or as a participant's name that stands for its
+        root account.
+        """
         text = entry.values[name]
         bank = self._bank(text)
         if bank is not None:
@@ -205,14 +219,21 @@ class Reading:
 
     def _banks(self) -> str:
         names = [each.name for each in self._genesis.participants]
-        return f"there are {', '.join(names[:12])}{' and others' if len(names) > 12 else ''}"
+        return (
+            "the participants are "
+            f"{', '.join(names[:12])}{' and others' if len(names) > 12 else ''}"
+        )
 
 
 def sender_of(
     parts: Parts, genesis: Genesis, now: Present, own: AccountId | None = None
 ) -> AccountId:
-    """Return the account that has to sign all of this. `Refused` if no single one may. `own`: whose wallet asks, as a successor signs himself
-    when he takes over."""
+    """Return the account that must sign a change. Raises `Refused` if no single account holds all
+    the required roles.
+
+    `own` is the caller's account. A successor who takes over as governor signs with their own
+    account.
+    """
     successor = now.roles.get(SUCCESSOR)
     given = [(each.role, each.holder) for each in parts.roles]
     if (
@@ -234,7 +255,8 @@ def sender_of(
     if len(needed) > 1:
         refuse(
             0,
-            "limits and tiers are for compliance to decide, roles and new assets for the governor: make two files",
+            "limits and tiers must be signed by the compliance role, and roles and new assets "
+            "by the governor: split the file in two",
         )
     return needed.pop()
 
@@ -243,14 +265,14 @@ def _whole(entry: Entry, name: str, most: int) -> int:
     text = entry.values[name]
     if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= most):
         wanted = f"a whole number from 0 to {most}" if most < 2**32 else "a whole number"
-        entry.fault(name, f"{name} is {wanted}, not {text!r}")
+        entry.fault(name, f"{name} must be {wanted}, not {text!r}")
     return int(text)
 
 
 def _check_once(found: Sequence[tuple[Entry, str]]) -> None:
-    """Refuse a thing that is named twice."""
+    """Raise `Refused` if two entries change the same item."""
     seen: dict[str, Entry] = {}
     for entry, name in found:
         first = seen.setdefault(name, entry)
         if first is not entry:
-            entry.fault("", f"{name} stands in line {first.lines.get('', 0)} already")
+            entry.fault("", f"{name} already appears in line {first.lines.get('', 0)}")

@@ -1,6 +1,6 @@
-"""Reads what a change file says about fraud scores: the four fields that make one limit of rule R28.
+"""Parses the four fraud score fields of a change file into one limit for rule R28.
 
-Not here: the limit's number (`network.proofs.governance_records.ScoreRule`), the other limits (`change_plan`).
+`ScoreRule` encodes the limit as a number, and `change_plan` handles the other limits.
 """
 
 from typing import Final
@@ -19,19 +19,22 @@ SCORE_FIELDS: Final = frozenset({"fraud_score", "high_score", "no_score", "score
 
 
 def score_limit(entry: Entry, standing: int | None) -> int:
-    """Return the limit that the entry asks for. What it leaves out stays as in `standing`, the limit that was decided last.
+    """Return the R28 limit that `entry` specifies. Omitted fields keep their values from
+    `standing`, the most recently set limit.
 
-    `Refused` with line and cause for what cannot be meant.
+    Raises `Refused` with the line number and cause if a field is invalid.
     """
     given = entry.values
     others = sorted(SCORE_FIELDS & given.keys() - {"fraud_score"})
     if given.get("fraud_score", "").lower() == "off":
         if others:
-            entry.fault(others[0], f"{others[0]} means nothing while fraud_score is off")
+            entry.fault(others[0], f"{others[0]} cannot be set when fraud_score is off")
         return SCORES_OFF
     before = None if standing is None else ScoreRule.of(standing)
     if before is None and "fraud_score" not in given:
-        entry.fault(others[0], f"no scores are asked for so far: {others[0]} needs fraud_score")
+        entry.fault(
+            others[0], f"fraud scoring is not enabled yet, so {others[0]} requires fraud_score"
+        )
     before = before or ScoreRule(0)
     return ScoreRule(
         _points(entry) if "fraud_score" in given else before.high_points,
@@ -42,25 +45,27 @@ def score_limit(entry: Entry, standing: int | None) -> int:
 
 
 def _points(entry: Entry) -> int:
-    """Return a share such as `80 %` in basis points."""
+    """Parse `fraud_score`, a percentage such as `80 %`, into basis points."""
     text = entry.values["fraud_score"]
     try:
         points = parse_amount(text.removesuffix("%").strip().replace(",", "."), 2, 0)
     except Refused:
         points = SCORE_MAX + 1
     if points > SCORE_MAX:
-        wanted = "a share from 0 to 100 %, such as 80 %, or off"
-        entry.fault("fraud_score", f"fraud_score is {wanted}, not {text!r}")
+        wanted = "a percentage from 0 to 100 %, such as 80 %, or off"
+        entry.fault("fraud_score", f"fraud_score must be {wanted}, not {text!r}")
     if 0 < points <= 100 and not text.endswith("%"):
         entry.fault("fraud_score", f"{text} may mean {points} % or {text} %: write it with %")
     return points
 
 
 def _waits(entry: Entry, name: str, otherwise: str) -> bool:
-    """Return True for `wait`, False for the field's other word."""
+    """Return True if the field is `wait`, or False if it is `otherwise`. Raise `Refused` for any
+    other value.
+    """
     text = entry.values[name]
     if text.lower() not in ("wait", otherwise):
-        entry.fault(name, f"{name} is wait or {otherwise}, not {text!r}")
+        entry.fault(name, f"{name} must be wait or {otherwise}, not {text!r}")
     return text.lower() == "wait"
 
 
@@ -70,5 +75,5 @@ def _within_ms(entry: Entry) -> int:
     is_number = number.isascii() and number.isdecimal() and len(number) < 4
     if not is_number or int(number) > SCORE_WITHIN_MS_MAX:
         wanted = f"0 to {SCORE_WITHIN_MS_MAX} whole milliseconds, such as 20 ms"
-        entry.fault("score_within", f"score_within is {wanted}, not {text!r}")
+        entry.fault("score_within", f"score_within must be {wanted}, not {text!r}")
     return int(number)

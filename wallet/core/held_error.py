@@ -1,4 +1,4 @@
-"""The error for a payment that is held, for calls that cannot return `Interim`."""
+"""The error that reports a held payment from calls that cannot return `Interim`."""
 
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.errors import OutcomeUnknown
@@ -7,7 +7,10 @@ from tallystick.wallet.errors import OutcomeUnknown
 class Held(OutcomeUnknown):
     """The payment is held for manual review, with its funds reserved. Do not pay it again."""
 
-    hint = "Do not pay again. Repeat the call, or use `wallet.wait_for_outcome`, to get the final outcome."
+    hint = (
+        "Do not pay again. Repeat the call, or use `wallet.wait_for_outcome`, to get the final "
+        "outcome."
+    )
 
     outcome: Interim
     """The verified interim outcome."""

@@ -1,7 +1,9 @@
-"""Builds payments that may wait for a person, and what people decide about them.
+"""Builds the transactions for manual review: holdable payments, decisions, reviewer appointments
+and attestations.
 
-A payment waits until its deadline, so it gets the longest one that the network allows unless its payer names one. Not here: who may decide
-(the ledger says), amounts and envelopes (`tx_builder`).
+A payment can be held only until its deadline, so it defaults to the longest validity period that
+the network allows. The ledger enforces who may review. `tx_builder` handles amounts and common
+fields.
 """
 
 import re
@@ -28,7 +30,9 @@ from tallystick.wallet.core.tx_builder import Terms, check_account, envelope_of,
 from tallystick.wallet.errors import own_errors
 
 CLOCK_MS: Final = 60_000
-"""How much less than the longest validity a payment gets, since nodes' clocks may be behind ours."""
+"""Margin subtracted from the maximum validity period, because the nodes' clocks may be behind the
+wallet's.
+"""
 
 _ZERO: Final = re.compile(r"0+(\.0+)?")
 
@@ -47,7 +51,10 @@ def payment(
     payload_root: bytes = ZERO,
     request: bytes = ZERO,
 ) -> Payment:
-    """An unsigned payment that may wait until its deadline: as long as the network allows, unless `valid_for_ms` says less."""
+    """Build an unsigned payment that can be held for review until its deadline.
+
+    `valid_for_ms` defaults to nearly the longest period that the network allows.
+    """
     if valid_for_ms is None:
         longest_ms = terms.max_validity_ms
         valid_for_ms = max(longest_ms - CLOCK_MS, longest_ms // 2)
@@ -81,10 +88,13 @@ def decide(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Decide:
-    """Unsigned: `account` ends the waiting of the payment with this digest, which pays `creditor` so much. The ledger rejects it if that is wrong."""
+    """Build an unsigned decision by `account` on the held payment with the digest `payment`.
+
+    The ledger rejects the decision if the creditor, asset or amount does not match the payment.
+    """
     if len(payment) != 32:
         raise Refused(
-            RejectReason.BAD_FIELD, f"a payment's digest has 32 bytes, not {len(payment)}"
+            RejectReason.BAD_FIELD, f"the payment digest must be 32 bytes, got {len(payment)}"
         )
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     check_account("creditor", creditor)
@@ -112,7 +122,11 @@ def appoint(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Appoint:
-    """Unsigned: a bank's root account names who decides beside it, and above which amounts two have to. `present`: whom it has named so far."""
+    """Build an unsigned transaction in which a bank's root account sets its reviewers and dual
+    approval thresholds.
+
+    `present` is the bank's current appointment record, which the transaction replaces.
+    """
     for decider in deciders:
         check_account("a decider", decider)
     amounts = tuple(
@@ -122,7 +136,8 @@ def appoint(
     if amounts and not set(deciders) - {account}:
         raise Refused(
             RejectReason.BAD_FIELD,
-            "two people decide only where the bank names an account beside its own: else larger payments lapse",
+            "dual approval requires at least one reviewer besides the bank's root account; "
+            "otherwise larger payments would expire",
         )
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     wanted = tuple(sorted(set(deciders)))
@@ -141,13 +156,19 @@ def attest(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Attest:
-    """Unsigned: an approved service says something of the payment with this digest, which counts for as long as a payment may wait unless
-    `valid_for_ms` says less."""
+    """Build an unsigned attestation by an approved service about the payment with the digest
+    `payment`.
+
+    By default it stays valid for as long as a payment can be held.
+    """
     most = SCORE_MAX if subject == Subject.SCORE else 1
     if not 0 <= value <= most:
-        raise Refused(RejectReason.BAD_FIELD, f"a {subject.name} is 0 to {most}, not {value}")
+        raise Refused(
+            RejectReason.BAD_FIELD, f"{subject.name} must be between 0 and {most}, not {value}"
+        )
     if valid_for_ms is None:
         valid_for_ms = max(terms.max_validity_ms - CLOCK_MS, terms.max_validity_ms // 2)
-    # The payment's digest is the id: a service speaks once about each payment, however often this is sent.
+    # Using the payment's digest as the id limits a service to one attestation per payment, even if
+    # it is resent.
     envelope = envelope_of(terms, account, PaymentId(payment), now_ms, valid_for_ms)
     return sound(Attest(*envelope, subject=int(subject), value=value, basis=basis))

@@ -1,8 +1,8 @@
-"""Markers: transactions that use up an id on the ledger and never move money.
+"""Marker transactions, which consume an id on the ledger without moving money.
 
-A marker is a transfer from an account to itself. The ledger orders it, gives it the id and rejects
-it with SAME_ACCOUNT. It therefore competes with a payment for the same id, and at most one of them
-gets it. Its `payload_root` is a note that says why the id was used.
+A marker is a transfer from an account to itself. The ledger orders it, consumes its id and rejects
+it with SAME_ACCOUNT. A marker therefore competes with a payment for the same id, and at most one of
+them gets it. Its `payload_root` is a note that records why the id was used.
 """
 
 from typing import Final
@@ -13,12 +13,14 @@ from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.wallet.core.tx_builder import Terms, envelope_of
 
 RETURN_PREFIX: Final = b"pacs.004".ljust(16, b"\0")
-"""The first half of the id of an ISO 20022 return. The second half is the payment's UETR."""
+"""The first 16 bytes of the id of an ISO 20022 return. The remaining 16 are the original payment's
+UETR.
+"""
 _BANK_TRANSFER_PREFIX: Final = b"pacs.009".ljust(16, b"\0")
 
 
 def return_id_of(id_: bytes) -> PaymentId | None:
-    """Return the id of the pacs.004 that returns a payment, or None if it has no UETR."""
+    """Return the id of the pacs.004 return for a payment, or None if the payment has no UETR."""
     if uetr_of(id_) is None and not id_.startswith(_BANK_TRANSFER_PREFIX):
         return None
     return PaymentId(RETURN_PREFIX + id_[16:])
@@ -35,7 +37,7 @@ def marker(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Transfer:
-    """Build an unsigned marker with a note of 32 bytes."""
+    """Build an unsigned marker transaction with a 32-byte note."""
     envelope = envelope_of(terms, account, id_, now_ms, valid_for_ms, note)
     return Transfer(*envelope, creditor=account, asset=asset, amount_minor=amount_minor)
 

@@ -1,7 +1,8 @@
-"""The possible outcomes of a transaction. Each final one carries the evidence that was verified.
+"""Transaction outcome types. Each final outcome carries the evidence that was verified.
 
-`Settled`, `Rejected` and `Expired` are final. `Received`, `Accepted`, `Pending` and `Interim` say how far it got; none of them is a
-promise to pay. Not here: how the evidence is checked (`wallet.verification.response_checks`).
+`Settled`, `Rejected` and `Expired` are final. `Received`, `Accepted`, `Pending` and `Interim`
+report progress and do not guarantee payment. `wallet.verification.response_checks` verifies the
+evidence.
 """
 
 from collections.abc import Mapping
@@ -24,26 +25,36 @@ Reference: TypeAlias = reference.Reference
 
 DECISIONS = findings.DECISIONS
 
-USED_UP: Final = "its id is used up, so pay again under a new one"
-"""What helps about a payment that did not settle under an id."""
+USED_UP: Final = "its id cannot be reused, so retry with a new one"
+"""Advice appended to the description of an earlier failed payment that consumed its id."""
 
 
 @dataclass(frozen=True, slots=True)
 class RuleFinding:
-    """What one AML rule saw and decided. Amounts in minor units of the payment's asset."""
+    """The result of one AML rule for one payment. Amounts are in minor units of the payment's
+    asset.
+
+    Attributes:
+        version: The version of the rule that was applied.
+        decision: The rule's decision, such as "ALLOW" or "HOLD".
+        observed_minor: The amount that the rule compared with its limit.
+        threshold_minor: The limit.
+    """
 
     rule: str
-    """"R01" … "R30"."""
+    """The rule's id, from "R01" to "R30"."""
     version: int
     decision: str
     observed_minor: int
     threshold_minor: int
     headroom_minor: int
-    """What may still leave the account under this rule."""
+    """The amount that the account can still send under this rule."""
 
 
 class Told:
-    """Base of all outcomes. `if outcome:` asks whether it has settled: true for `Settled` alone."""
+    """Base class of all outcomes. Only `Settled` is truthy, so `if outcome:` tests whether the
+    transaction settled.
+    """
 
     __slots__ = ()
 
@@ -52,10 +63,18 @@ class Told:
 
 
 class Proven(Told, PaymentFields):
-    """Base of outcomes with evidence: the payment's fields and the block, read from the evidence.
+    """Base class of outcomes backed by evidence, from which the payment details and block height
+    are read.
 
-    Two are equal if they say the same of the same transaction, whatever proves it: one node shows the block's own certificate, and one
-    that has caught up shows that of a later block.
+    Two outcomes are equal if they state the same result for the same transaction, even if their
+    proofs differ. One node may return the block's own certificate, while a node that has caught up
+    returns that of a later block.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        receipt: The verified receipt, if there is one.
+        findings: The results of the AML rules.
+        exponents: Decimal places by asset code. Without them, `payment` is None.
     """
 
     __slots__ = ()
@@ -75,13 +94,17 @@ class Proven(Told, PaymentFields):
 
     @property
     def _said(self) -> tuple[object, ...]:
-        """What it says, without what proves it. The ledger's outcome holds the block, the reason and the account that was opened."""
+        """The values that determine equality, excluding the proof. The ledger's outcome includes
+        the block, the reason and any opened account.
+        """
         recorded = None if self.receipt is None else self.receipt.outcome
         return type(self), self.reference, recorded, self.findings
 
     @property
     def payment(self) -> Payment | None:
-        """Who pays how much to whom, read from the signed bytes; None for a transaction that moves no money, or without a proof."""
+        """The payer, payee and amount, decoded from the signed transaction. None if it moves no
+        money or there is no proof.
+        """
         if self.exponents is None or not self._signed:
             return None
         moved_minor = None if self.receipt is None else moved_in(self.receipt.outcome)
@@ -89,7 +112,7 @@ class Proven(Told, PaymentFields):
 
     @property
     def height(self) -> int | None:
-        """The number of the receipt's block; None without a receipt."""
+        """Height of the receipt's block, or None if there is no receipt."""
         return None if self.receipt is None else self.receipt.outcome.height
 
     @property
@@ -97,7 +120,7 @@ class Proven(Told, PaymentFields):
         return b"" if self.receipt is None else self.receipt.transaction
 
     def _line(self, said: str, about: str = "") -> str:
-        """The outcome in one line, for people."""
+        """Format the outcome as one human-readable line."""
         about = about or str(self.payment or f"account {self.reference.account.hex()}")
         block = "" if self.height is None else f", block {self.height}"
         return f"{said}: {about}, id {self.reference.id.hex()}{block}"
@@ -105,19 +128,25 @@ class Proven(Told, PaymentFields):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Settled(Proven):
-    """Executed as signed. The receipt has been verified against the genesis document."""
+    """Final outcome: the transaction was executed as signed.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        receipt: The receipt, verified against the genesis document.
+        findings: The results of the AML rules.
+    """
 
     reference: Reference
     receipt: Receipt
     findings: tuple[RuleFinding, ...] = ()
     opened: AccountId | None = None
-    """The account that an OpenAccount was given."""
+    """The id of the new account, if the transaction was an `OpenAccount`."""
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
-    """Decimal places by asset code. Without them the outcome names no payment."""
+    """Decimal places by asset code. Without them, `payment` is None."""
     settled_before: bool = False
-    """It was settled before this call, which paid nothing: "already paid, in block `height`"."""
+    """True if the transaction had settled before this call, so that this call paid nothing."""
     request_id: str = field(default="", repr=False)
-    """Under which the nodes' logs tell of the call that returned this."""
+    """Id of the call that returned this outcome, as it appears in the nodes' logs."""
 
     __repr__ = readable
 
@@ -131,7 +160,16 @@ class Settled(Proven):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Rejected(Proven):
-    """Ordered, and rejected by the ledger for `reason`. No money moved, and the id is used up. The receipt has been verified."""
+    """Final outcome: the transaction was ordered and the ledger rejected it. No money moved, and
+    the id cannot be reused.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        receipt: The verified receipt.
+        reason: Why the ledger rejected the transaction.
+        findings: The results of the AML rules.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
+    """
 
     reference: Reference
     receipt: Receipt
@@ -140,7 +178,9 @@ class Rejected(Proven):
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
     rejected_before: bool = False
-    """It was rejected before this call, which sent nothing that could be paid: the reason is that of then. Pay again under a new id."""
+    """True if this is the rejection of an earlier attempt, with the reason given then. This call
+    sent nothing that can be paid; retry with a new id.
+    """
 
     __repr__ = readable
 
@@ -152,20 +192,35 @@ class Rejected(Proven):
 
 @dataclass(frozen=True, slots=True)
 class DeadlineEvidence:
-    """Why a transaction without a receipt can never settle."""
+    """Evidence that a transaction without a receipt can never settle.
+
+    Attributes:
+        height: Height of the certified block.
+    """
 
     certified_time_ms: int
-    """Time of a certified block, later than `valid_until_ms`: no block after it may order the transaction."""
+    """Time of a certified block that is later than `valid_until_ms`. No later block can order the
+    transaction.
+    """
     height: int
     nodes: tuple[str, ...]
-    """At least f+1 nodes that held that block and had no such transaction: one of them at least is honest."""
+    """At least f+1 nodes that had that block and no record of the transaction. At least one of them
+    is honest.
+    """
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Expired(Proven):
-    """Not settled, and never will be: a receipt says so, or the deadline passed before it was ordered.
+    """Final outcome: the transaction did not settle before its deadline and never will.
 
-    In the second case `absence` proves it to anybody; `evidence` is the word of f+1 nodes, until there is that proof.
+    Attributes:
+        reference: The transaction's identifiers.
+        receipt: The verified receipt, or None if the deadline passed before the transaction was
+            ordered.
+        evidence: For a transaction that was never ordered, the statements of f+1 nodes. They are
+            used until `absence` is available.
+        findings: The results of the AML rules.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
 
     reference: Reference
@@ -173,11 +228,15 @@ class Expired(Proven):
     evidence: DeadlineEvidence | None
     findings: tuple[RuleFinding, ...] = ()
     absence: Absence | None = None
-    """Verified: it was never ordered and never can be."""
+    """The verified non-inclusion proof, which shows any third party that the transaction was never
+    ordered and never can be.
+    """
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
     expired_before: bool = False
-    """A receipt from before this call says so, and the id is used up: pay again under a new id."""
+    """True if the receipt belongs to an earlier attempt, which consumed the id. Retry with a new
+    id.
+    """
 
     __repr__ = readable
 
@@ -193,14 +252,22 @@ class Expired(Proven):
 
     @property
     def reason(self) -> RejectReason:
-        """Which deadline passed: PAST_DEADLINE (to be ordered), or the one that the receipt names."""
+        """Which deadline passed: the reason in the receipt, or PAST_DEADLINE if the transaction was
+        never ordered.
+        """
         said = None if self.receipt is None else reason_of(self.receipt.outcome.reason)
         return said or RejectReason.PAST_DEADLINE
 
 
 @dataclass(frozen=True, slots=True)
 class Received(Told):
-    """One node says that its disk holds the transaction."""
+    """Non-final outcome: one node reports that it has stored the transaction durably.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        node: Name of that node.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
+    """
 
     reference: Reference
     node: str
@@ -209,34 +276,55 @@ class Received(Told):
 
 @dataclass(frozen=True, slots=True)
 class Accepted(Told):
-    """f+1 members signed that they hold a durable copy; the signatures have been verified."""
+    """Non-final outcome: f+1 validators have signed that they stored the transaction durably. The
+    signatures have been verified.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
+    """
 
     reference: Reference
     holders: tuple[int, ...] = ()
-    """The member ids."""
+    """Ids of the validators that signed."""
     request_id: str = field(default="", repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Pending(Told):
-    """Not final yet. `state` is one node's word. Ask again with `resolve`."""
+    """Non-final outcome: one node reports that the transaction is in progress. Query again with
+    `resolve`.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
+    """
 
     reference: Reference
     state: str
-    """"received" or "accepted", by the node's word alone."""
+    """Either "received" or "accepted", as reported by the node and not verified."""
     request_id: str = field(default="", repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Interim(Proven):
-    """Ordered, and it waits: for money ("queued") or for a decision about a rule ("held"). The receipt has been verified; it is true
-    as of its height and says nothing of how the payment ends. Ask again with `resolve`."""
+    """Non-final outcome: the payment was ordered, and is waiting for funds or for manual review.
+    Query again with `resolve`.
+
+    Attributes:
+        reference: The transaction's identifiers.
+        receipt: The verified receipt. It is true as of its height and does not indicate the final
+            outcome.
+        state: "queued" while waiting for funds, or "held" while waiting for review.
+        findings: The results of the AML rules.
+        request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
+    """
 
     reference: Reference
     receipt: Receipt
     state: str
     reason: RejectReason
-    """What it waits for."""
+    """Why the payment is waiting."""
     findings: tuple[RuleFinding, ...] = ()
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
@@ -248,23 +336,26 @@ class Interim(Proven):
 
     @property
     def sentence(self) -> str:
+        """A description of the payment's state, for use in messages."""
         height = self.receipt.outcome.height
         return f"as of height {height} it is {self.state} ({self.reason.code})"
 
 
 FinalOutcome: TypeAlias = Settled | Rejected | Expired
 ReceiptOutcome: TypeAlias = FinalOutcome | Interim
-"""The outcomes that have a receipt."""
+"""The outcomes that can carry a receipt."""
 Outcome: TypeAlias = Settled | Rejected | Expired | Received | Accepted | Pending | Interim
 
 
 def is_final(outcome: Outcome) -> TypeGuard[FinalOutcome]:
-    """True if the outcome is never superseded."""
+    """Return whether an outcome is final: `Settled`, `Rejected` or `Expired`."""
     return isinstance(outcome, Settled | Rejected | Expired)
 
 
 def before(outcome: T) -> T:
-    """The same outcome, marked as an earlier one: `settled_before`, `rejected_before` or `expired_before`."""
+    """Mark an outcome as belonging to an earlier call, by setting `settled_before`,
+    `rejected_before` or `expired_before`.
+    """
     match outcome:
         case Settled():
             return replace(outcome, settled_before=True)
@@ -276,7 +367,9 @@ def before(outcome: T) -> T:
 
 
 def headroom_minor(outcome: Outcome) -> int | None:
-    """The smallest headroom that the rules left, in minor units; None if no rule spoke."""
+    """Return the smallest headroom among an outcome's rule findings in minor units, or None if it
+    has no findings.
+    """
     if isinstance(outcome, Received | Accepted | Pending):
         return None
     return min((finding.headroom_minor for finding in outcome.findings), default=None)

@@ -1,8 +1,9 @@
-"""An account's badge: its bank signs whose account it is, so that a payer sees whom he pays.
+"""Payee credentials (`Badge`), in which a bank certifies who owns an account so that payers can see
+whom they pay.
 
-Signed is an EIP-712 digest under the network's domain (`network.wire.eip712.BADGE`), by as many keys of the bank's root account as its
-threshold says. Every payment request carries the payee's badge. Not here: that the name is right, which the bank checks; which keys the
-bank has today (`wallet.verification.payee_credentials`).
+The bank signs an EIP-712 digest in the network's domain with a threshold of its root account's
+keys. Every payment request includes the payee's credential. The bank is responsible for checking
+the name. `wallet.verification.payee_credentials` looks up the bank's current keys.
 """
 
 from typing import Annotated, Final, NamedTuple
@@ -24,20 +25,28 @@ from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
 
 NAME_LENGTH_MAX: Final = 64
-"""Characters, as in the genesis document."""
+"""Maximum length of a name in characters, the same as in the genesis document."""
 TIME_S_MAX: Final = bounds.TIME_MS_MAX // 1_000
 TimeS = Annotated[int, Meta(ge=0, le=TIME_S_MAX)]
-"""Seconds since 1970: five bytes where milliseconds take nine."""
+"""Unix time in seconds, which encodes in five bytes instead of nine for milliseconds."""
 
 
 class Badge(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Whose account it is, in the words of its bank."""
+    """A payee credential: a bank's signed statement of who owns an account.
+
+    `str(badge)` returns its text form, which `Badge.read` parses.
+
+    Attributes:
+        account: The 20-byte account id.
+        until_s: Expiry time in Unix seconds.
+        signatures: Signatures by keys of the bank's root account.
+    """
 
     account: Bytes20
     bank: Annotated[int, Meta(ge=0, lt=2**32)]
-    """The participant's number in the genesis document."""
+    """The bank's participant id in the genesis document."""
     name: Name
-    """Of the account's holder."""
+    """The account holder's name."""
     until_s: TimeS
     signatures: Annotated[
         tuple[SignatureBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)
@@ -49,7 +58,17 @@ class Badge(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     @staticmethod
     @own_errors
     def read(text: str) -> "Badge":
-        """The badge of a text. `NotSent` if it is none, or only a part of one."""
+        """Parse a payee credential. The signatures are not verified.
+
+        Args:
+            text: The credential's text form, which starts with `TALLYSTICK-BADGE:`.
+
+        Returns:
+            The credential.
+
+        Raises:
+            NotSent: The text is not a credential, or is incomplete or mistyped.
+        """
         return _TEXT.read(text)
 
 
@@ -57,54 +76,67 @@ _TEXT: Final = ShortText(Codec(Badge, bytes_max=1_024), "TALLYSTICK-BADGE", "a b
 
 
 class RootKeys(NamedTuple):
-    """Who signs for a bank."""
+    """The keys and signature threshold of a bank's root account."""
 
     keys: frozenset[bytes]
     threshold: int
 
     @staticmethod
     def of(bank: ParticipantEntry) -> "RootKeys":
-        """Return those of the genesis document."""
+        """Return the bank's keys as listed in the genesis document."""
         return RootKeys(frozenset(bank.keys), bank.threshold)
 
 
 def badge_digest(
     digester: Digester, account: bytes, bank: int, name: str, until_s: int
 ) -> TxDigest:
-    """The 32 bytes that the bank signs."""
+    """Return the 32-byte digest that a bank signs to issue a payee credential."""
     return digester.badge(account, bank, name, until_s * 1_000)
 
 
 def bank_of(genesis: Genesis, number: int) -> ParticipantEntry:
-    """The bank that a badge names. `Refused` if the network has none of this number."""
+    """Return the participant with id `number`. Raises `Refused` if the genesis document has
+    none.
+    """
     for participant in genesis.participants:
         if participant.id == number:
             return participant
-    raise Refused(RejectReason.BAD_FIELD, f"the badge is of bank {number}, which is not listed")
+    raise Refused(
+        RejectReason.BAD_FIELD,
+        f"the payee credential was issued by bank {number}, which is not on this network",
+    )
 
 
 @own_errors
 def check_name(name: object) -> str:
-    """The holder's name. `NotSent` unless it shows what it says."""
+    """Validate and return an account holder's name. Raises `NotSent` for a wrong length, invisible
+    characters or surrounding spaces.
+    """
     if not isinstance(name, str) or not 1 <= len(name) <= NAME_LENGTH_MAX or not is_name(name):
-        detail = f"a name has 1 to {NAME_LENGTH_MAX} characters that show, with no space at an end"
+        detail = (
+            f"the name must be 1 to {NAME_LENGTH_MAX} visible characters, without leading or "
+            "trailing spaces"
+        )
         raise Refused(RejectReason.BAD_FIELD, detail)
     return name
 
 
 @own_errors
 def check_badge(badge: Badge, genesis: Genesis, now_ms: int) -> ParticipantEntry:
-    """Return the bank that the badge names. `NotSent` if the badge has ended or its name does not show. Signatures are not looked at."""
+    """Check a payee credential's name and expiry, and return the issuing bank.
+
+    Raises `NotSent` if either is invalid. The signatures are not verified.
+    """
     bank = bank_of(genesis, badge.bank)
     check_name(badge.name)
     if badge.until_s * 1_000 < now_ms:
-        detail = "the badge has ended: ask the payee for a new request"
+        detail = "the payee credential has expired; ask the payee for a new request"
         raise Refused(RejectReason.BAD_FIELD, detail)
     return bank
 
 
 def is_signed(badge: Badge, root: RootKeys, digester: Digester) -> bool:
-    """Return whether enough of these keys have signed the badge."""
+    """Return whether at least `root.threshold` of the bank's keys have signed the credential."""
     digest = badge_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
     signed = {
         key for key in root.keys for each in badge.signatures if verify_spend(key, digest, each)
@@ -116,17 +148,22 @@ def is_signed(badge: Badge, root: RootKeys, digester: Digester) -> bool:
 def check_signed(
     badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "of today"
 ) -> None:
-    """Raise `NotSent` unless enough of these keys of the bank have signed the badge. `which`: what the refusal calls the keys."""
+    """Raise `NotSent` unless enough of the bank's keys have signed the credential. `which`
+    describes the keys in the error message.
+    """
     if not is_signed(badge, root, digester):
         detail = (
-            f"{bank} has not signed whose account this is with its keys {which}: it may be anybody's."
-            " Unless you have paid already, ask the payee for a request with a new badge"
+            f"the payee credential is not signed by {bank}'s keys {which}, so the account "
+            "could belong to anyone. Unless you have already paid, ask the payee for a "
+            "request with a new credential"
         )
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
 def joined(one: Badge, other: Badge) -> Badge:
-    """The badge with the signatures of both. `Refused` unless both say the same."""
+    """Merge the signatures of two copies of a payee credential. Raises `Refused` if their other
+    fields differ.
+    """
     if structs.replace(one, signatures=other.signatures) != other:
-        raise Refused(RejectReason.BAD_FIELD, "the two badges do not say the same")
+        raise Refused(RejectReason.BAD_FIELD, "the two payee credentials have different contents")
     return structs.replace(one, signatures=tuple(sorted({*one.signatures, *other.signatures})))

@@ -1,7 +1,8 @@
-"""Reads a file of payees, as people keep them: a table with the columns name and account, and beside them iban, or bic and number.
+"""Parses a payee file: a table with the columns name and account, and optionally either iban or bic
+and number.
 
-The whole file is read, and all its faults are told at once. Decided here: which columns mean what, and that no cell is read that a spreadsheet
-has changed. Not here: whether an IBAN is right and an account exists, which the books say.
+All errors in the file are reported together. Cells that a spreadsheet has altered are rejected. The
+books service checks that IBANs are valid and accounts exist.
 """
 
 import re
@@ -19,7 +20,7 @@ from tallystick.wallet.tabular.csv_reader import TextTable
 from tallystick.wallet.tabular.rows import Kind, Row, Table, bare
 
 PAYEES_MAX: Final = 10_000
-"""Payees in one file, which the books take together or not at all."""
+"""Maximum number of payees in one file. The books service imports them atomically."""
 FIELDS: Final = ("name", "account", "iban", "bic", "number")
 
 _WORDS: Final[Mapping[str, str]] = MappingProxyType(
@@ -35,43 +36,44 @@ _WORDS: Final[Mapping[str, str]] = MappingProxyType(
 _FIELD_OF: Final = {word: name for name, words in _WORDS.items() for word in words.split()}
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
-_NAME_ENCODING: Final = "name the file's encoding (--encoding), or save it as UTF-8"
+_NAME_ENCODING: Final = "specify the file's encoding (--encoding), or save it as UTF-8"
 
 
 @dataclass(frozen=True, slots=True)
 class PayeeLine:
-    """One payee as the file has him, and where."""
+    """One row of a payee file, with its line number."""
 
     line: int
     texts: Mapping[str, str]
-    """What stands under each of `FIELDS`; empty where nothing does."""
+    """The text of each of `FIELDS`, or an empty string if the row has none."""
 
 
 @dataclass(frozen=True, slots=True)
 class PayeeFile:
-    """What is in the file."""
+    """The parsed rows and errors of a payee file."""
 
     lines: tuple[PayeeLine, ...] = ()
     faults: tuple[Fault, ...] = ()
     places: Mapping[str, int] = field(default_factory=dict)
-    """Where each field stands in a row, counted from 0."""
+    """The 0-based column position of each field."""
     others: tuple[str, ...] = ()
-    """Names of columns that are passed over."""
+    """Names of the ignored columns."""
     in_sheet: bool = False
     warnings: tuple[str, ...] = ()
     """Assumptions that the user should check."""
 
     def fault(self, line: int, name: str, sentence: str) -> Fault:
-        """A fault of a line's cell, in the column of a field."""
+        """Create an error located at the given line, in the column of the field `name`."""
         place = self.places.get(name, -1) + 1
         return Fault(line, name if place else "", place, sentence, self.in_sheet)
 
 
 def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
-    """Read a text file or a workbook. Never raises because of its content.
+    """Parse a payee file in text or workbook format. Invalid content is reported in the result and
+    never raises.
 
-    `encoding` is that of a text file that is not Unicode. Without it such a file is read as
-    Windows-1252, with a warning; a name that is implausible in that encoding is a fault.
+    `encoding` applies to text files that are not Unicode. Without it, such a file is decoded as
+    Windows-1252 with a warning, and a name that is implausible in that encoding is an error.
     """
     try:
         tables = tables_in(content, encoding)
@@ -79,11 +81,11 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
     except Refused as refused:
         return PayeeFile(faults=(Fault(0, "", 0, refused.detail),))
     if not found:
-        sentence = "no line names the columns name and account, without which there is no payee"
+        sentence = "no header row with the required columns name and account was found"
         return PayeeFile(faults=(Fault(0, "", 0, sentence),))
     if len(found) > 1 and found[0][0].is_grid:
         names = ", ".join(repr(table.name) for table, _ in found)
-        sentence = f"{len(found)} sheets have payees, {names}: save each as a file of its own"
+        sentence = f"{len(found)} sheets have payees, {names}: save each as a separate file"
         return PayeeFile(faults=(Fault(0, "", 0, sentence),))
     table, header = found[0]
     try:
@@ -95,7 +97,9 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
 
 
 def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
-    """Add a fault for the first name that contradicts Windows-1252, or else a warning."""
+    """Add an error for the first name that is implausible in Windows-1252, or otherwise a warning
+    about the assumed encoding.
+    """
     names = {line.line: line.texts["name"] for line in file.lines}
     for line, name in names.items():
         if is_garbled(name):
@@ -115,7 +119,7 @@ def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
 
 
 def _header(table: Table) -> Row | None:
-    """The first line that names both needed columns."""
+    """Return the first row that contains both required column names, or None."""
     for row in islice(table.rows(), TITLE_ROWS_MAX):
         if {"name", "account"} <= set(_places(row)):
             return row
@@ -167,29 +171,37 @@ def _texts(row: Row, places: Mapping[str, int]) -> dict[str, str]:
 
 
 def _row_fault(row: Row, places: Mapping[str, int], width: int, *, is_grid: bool) -> str:
-    """Why the row is not read; empty if it can be."""
+    """Return an error message if the row cannot be imported, or an empty string otherwise."""
     if row.fault:
         return row.fault
     if row.hidden:
-        return "hidden or filtered out, and not empty: show it, or delete it"
+        return "hidden or filtered out, but not empty: unhide or delete the row"
     if not row.struck_cells.isdisjoint(places.values()):
-        return "struck out: delete the row, or take the line away that runs through it"
+        return "struck out: delete the row or remove the strikethrough"
     if not is_grid and any(cell.strip() for cell in row.cells[width:]):
-        return f"{len(row.cells)} fields where the header names {width}; a comma or semicolon inside a field needs quotes around it"
+        return (
+            f"{len(row.cells)} fields where the header has {width}; a comma or semicolon inside a "
+            "field needs quotes around it"
+        )
     return ""
 
 
 def _cell_fault(row: Row, place: int) -> str:
-    """Why a cell may not be what people see, or what somebody typed; empty if it is."""
+    """Return an error message if a cell's value may differ from what was typed or is displayed, or
+    an empty string otherwise.
+    """
     text = bare(row.cells[place]) if place < len(row.cells) else ""
     as_text = "format the column as text and enter it again"
     kind = row.kinds.get(place)
     if kind is Kind.FORMULA:
-        return f"the formula {text!r} has no sure result in the file: open it in a spreadsheet and save it"
+        return (
+            f"the formula {text!r} has no reliable result in the file: open the file in a "
+            "spreadsheet and save it"
+        )
     if "\n" in text and _ACCOUNT.search(text):
         return "the cell spans several lines and contains an account: check for a missing quote"
     if _SHORTENED.fullmatch(text):
         return f"a spreadsheet has shortened this to {text!r}, and its digits are lost: {as_text}"
     if kind in (Kind.DATE, Kind.FORMATTED):
-        return f"the sheet holds {text!r} here and shows it in another way: {as_text}"
+        return f"the cell contains {text!r} but displays it differently: {as_text}"
     return ""

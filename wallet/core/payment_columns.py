@@ -1,7 +1,7 @@
-"""Finds the line of a payment file that names its columns, and the position of each column in a row.
+"""Finds and validates the header row of a payment file, and maps column names to positions.
 
-Decided here: which line that is (titles may precede it), which names mean one of our columns, and what happens to
-other columns.
+Title rows may precede the header. Unknown columns are errors unless they hold remarks or are
+explicitly ignored.
 """
 
 import re
@@ -20,10 +20,10 @@ OPTIONAL: Final = ("account", "settle_by")
 KNOWN: Final = REQUIRED + OPTIONAL
 
 HIDDEN_NAMED_MAX: Final = 10
-"""How many ranges of hidden rows a message names."""
+"""Maximum number of hidden row ranges listed in an error message."""
 
 TITLE_ROWS_MAX: Final = 50
-"""The header is looked for in this many rows from the top."""
+"""Number of rows at the top of a file that are searched for the header."""
 
 REMARKS: Final = frozenset(
     [
@@ -103,26 +103,33 @@ REMARKS: Final = frozenset(
         "टिप्पणी",
     ]
 )
-"""Names of columns that hold words for people, and say nothing of what is paid: they are not read."""
+"""Names of free-text columns, in several languages. They do not affect the payment and are
+ignored.
+"""
 
 _BETWEEN_WORDS: Final = re.compile(r"[\s_-]+")
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault in a file: what is wrong, and where. `column` is the column's name; `position` counts columns from
-    1, 0 means the whole line; `line` 0 means the whole file."""
+    """An error in an input file, and its location.
+
+    `column` is the column's name. `position` is its 1-based index, or 0 for the whole line. `line`
+    is 0 for the whole file.
+    """
 
     line: int
     column: str
     position: int
     sentence: str
     in_sheet: bool = False
-    """True if the file is a workbook, where people know cells by names such as B3."""
+    """Whether the file is a workbook, in which case locations are shown as cell names such as
+    B3.
+    """
 
     @property
     def cell(self) -> str:
-        """The cell's name in a workbook; empty for a whole row, and for a text file."""
+        """The workbook cell's name, such as B3. Empty for a whole row or a text file."""
         return f"{letters_of(self.position)}{self.line}" if self.in_sheet and self.position else ""
 
     def __str__(self) -> str:
@@ -138,16 +145,17 @@ class Fault:
 
 @dataclass(frozen=True)
 class Header:
-    """The line that names the columns."""
+    """The header row of a payment file."""
 
     line: int
     names: tuple[str, ...]
-    """Names in the file's order: one of ours in our spelling, any other as the file has it, empty where there is
-    none."""
+    """Column names in file order. Known columns use their canonical spelling, and unnamed columns
+    are empty strings.
+    """
 
     @cached_property
     def places(self) -> dict[str, int]:
-        """The position of each of our columns in a row, counted from 0."""
+        """The 0-based position of each known column."""
         return {name: self.names.index(name) for name in KNOWN if name in self.names}
 
     @cached_property
@@ -156,7 +164,7 @@ class Header:
 
     @cached_property
     def needed(self) -> int:
-        """The least number of cells that a row must have."""
+        """Minimum number of cells in a row."""
         return max(self.places[name] for name in REQUIRED) + 1
 
     def missing(self) -> list[str]:
@@ -164,7 +172,10 @@ class Header:
 
 
 def find_header(table: Table) -> Header | None:
-    """Return the first line that names all required columns; else the one with most of ours (at least two), or None."""
+    """Return the first row that has all required column names.
+
+    If there is none, return the row with the most known names (at least two), or None.
+    """
     best: Header | None = None
     for row in islice(table.rows(), TITLE_ROWS_MAX):
         header = Header(row.number, tuple(map(_name, row.cells)))
@@ -178,10 +189,13 @@ def find_header(table: Table) -> Header | None:
 def header_faults(
     header: Header, above: Iterable[Row], ignored: Collection[str] = ()
 ) -> list[Fault]:
-    """Return the faults of the header, each of which stops the whole file. `above` are the rows before it; `ignored`
-    are names of columns that do not matter, in any spelling."""
+    """Return the errors in a header row. Any of them invalidates the whole file.
+
+    `above` holds the rows before the header. `ignored` holds the names of columns to ignore, in any
+    spelling.
+    """
     faults = [
-        Fault(row.number, "", 0, "a payment stands above the line that names the columns")
+        Fault(row.number, "", 0, "this line looks like a payment, but is above the header row")
         for row in above
         if _looks_paid(row.cells)
     ]
@@ -189,15 +203,18 @@ def header_faults(
     for position, name in enumerate(header.names, start=1):
         if name in KNOWN:
             if name in passed_over:
-                sentence = f"the column {name!r} cannot be ignored: it says what is paid; delete it, or give it another name"
+                sentence = (
+                    f"the column {name!r} cannot be ignored because it affects the payment; delete "
+                    "or rename it"
+                )
                 faults.append(Fault(header.line, name, position, sentence))
             if header.names.index(name) != position - 1:
-                sentence = f"the column {name!r} stands twice"
+                sentence = f"the column {name!r} appears twice"
                 faults.append(Fault(header.line, name, position, sentence))
         elif name and name not in passed_over and not is_remark(name):
             sentence = (
-                f"unknown column {name!r}; known are {', '.join(KNOWN)}. "
-                f'If it does not matter, say --ignore-column "{name}"'
+                f"unknown column {name!r}; valid columns are {', '.join(KNOWN)}. To ignore it, "
+                f'pass --ignore-column "{name}"'
             )
             faults.append(Fault(header.line, name, position, sentence))
     if missing := header.missing():
@@ -206,8 +223,11 @@ def header_faults(
 
 
 def hidden_faults(header: Header, rows: Sequence[Row]) -> list[Fault]:
-    """Return a fault for hidden rows and columns of a workbook, which stops the whole file: people may believe that
-    hidden payments are not made, or may not know of them."""
+    """Return errors for a workbook's hidden rows and columns. Any of them invalidates the whole
+    file.
+
+    The user may assume that hidden payments are not paid, or may not know about them.
+    """
     faults: list[Fault] = []
     ranges: list[tuple[int, int]] = []
     for number in (row.number for row in rows if row.hidden):
@@ -222,13 +242,13 @@ def hidden_faults(header: Header, rows: Sequence[Row]) -> list[Fault]:
         )
         more = ", …" if len(ranges) > HIDDEN_NAMED_MAX else ""
         sentence = (
-            f"hidden or filtered out, and not empty: row {named}{more}. If they are to be paid, show them;"
-            " if not, delete them, or copy what is visible into a new file"
+            f"hidden or filtered out, but not empty: row {named}{more}. To pay these rows, "
+            "unhide them; otherwise delete them, or copy the visible rows into a new file"
         )
         faults.append(Fault(ranges[0][0], "", 0, sentence))
     unseen = rows[0].hidden_cells if rows else frozenset()
     faults += [
-        Fault(header.line, name, place + 1, f"the column {name!r} is hidden, and would be read: show it, or delete it")
+        Fault(header.line, name, place + 1, f"the column {name!r} is hidden but would be used: unhide or delete it")
         for name, place in header.places.items()
         if place in unseen
     ]  # fmt: skip
@@ -236,29 +256,40 @@ def hidden_faults(header: Header, rows: Sequence[Row]) -> list[Fault]:
 
 
 def row_fault(header: Header, cells: Sequence[str], *, is_grid: bool = False) -> str:
-    """Return why a row does not match the header, or an empty text if it does. Cells without a column name must be
-    empty. Optional cells at the end may be missing; in a grid (see `Table`) all empty ones may."""
+    """Return an error message if a row does not match the header, or an empty string if it does.
+
+    Cells in unnamed columns must be empty. Trailing optional cells may be missing, and in a
+    worksheet (`is_grid`) any empty cell may be.
+    """
     width, count = len(header.names), len(cells)
     if count == width and all(header.names):
         return ""
-    counted = f"{count} field{'s' * (count != 1)} where the header names {width}"
+    counted = f"{count} field{'s' * (count != 1)} where the header has {width}"
     spare = [
         place
         for place, cell in enumerate(cells)
         if cell.strip() and not (place < width and header.names[place])
     ]
-    # If a column may hold any text, an unquoted comma in an amount could have moved its decimals there.
+    # With a free-text column, an unquoted comma in an amount could have shifted its decimals into
+    # that column.
     if count > width and (header.has_others or any(place >= width for place in spare)):
         return f"{counted}; a comma or semicolon inside a field needs quotes around it"
     if count < header.needed and not is_grid:
         return counted
     if spare:
-        return f"column {spare[0] + 1} has no name and is not empty: name it in line {header.line}, or empty it"
+        return (
+            f"column {spare[0] + 1} has data but no name: name it in line {header.line}, or clear "
+            "it"
+        )
     return ""
 
 
 def has_payments(table: Table) -> bool:
-    """Return whether a sheet seems to hold payments: below a header with receivers and amounts, or without any."""
+    """Return whether a sheet appears to contain payments.
+
+    It does if it has rows below a header with creditor and amount columns or, without such a
+    header, rows that look like payments.
+    """
     header = find_header(table)
     if header is not None and {"creditor", "amount"} <= header.places.keys():
         return any(row.number > header.line for row in table.rows())
@@ -266,13 +297,16 @@ def has_payments(table: Table) -> bool:
 
 
 def is_remark(name: str) -> bool:
-    """Return whether a column's name says that it holds words for people."""
+    """Return whether `name` is the name of a free-text column that is ignored."""
     return name.replace(" ", "_").strip(":") in REMARKS
 
 
 def slipped_decimals(header: Header, cells: Sequence[str]) -> str:
-    """Return why a line of a text file may have lost its decimals: 4,50 without quotes are two cells, and the second one may have come to
-    stand under remarks. Empty if it has not."""
+    """Return an error message if a CSV amount may have lost its decimals, or an empty string
+    otherwise.
+
+    An unquoted 4,50 is parsed as two cells, and the second can end up in a remarks column.
+    """
     place = header.places["amount"]
     beside = header.names[place + 1] if place + 1 < len(header.names) else ""
     if not beside or beside in KNOWN or place + 1 >= len(cells):
@@ -280,7 +314,10 @@ def slipped_decimals(header: Header, cells: Sequence[str]) -> str:
     whole, decimals = bare(cells[place]), cells[place + 1].strip()
     if not (whole.isdigit() and decimals.isdigit() and len(decimals) <= len("00")):
         return ""
-    return f"{whole} with {decimals} beside it may be {whole},{decimals}: write {whole}.{decimals}, or {whole}.00 if {decimals} is a remark"
+    return (
+        f"{whole} followed by {decimals} may mean {whole},{decimals}: write {whole}.{decimals}, or "
+        f"{whole}.00 if {decimals} is a remark"
+    )
 
 
 def _name(cell: str) -> str:
@@ -290,8 +327,9 @@ def _name(cell: str) -> str:
 
 
 def _looks_paid(cells: Sequence[str]) -> bool:
-    """Return whether the cells look like a payment: enough of them are filled, and one is an account. A title has
-    neither."""
+    """Return whether a row looks like a payment rather than a title: enough cells are filled, and
+    one is an account id.
+    """
     filled = [bare(cell) for cell in cells if cell.strip()]
     return len(filled) >= len(REQUIRED) and any(map(_is_account, filled))
 

@@ -1,12 +1,12 @@
-"""Reads a file of payments: a table with the columns id, creditor, amount, asset and, optionally, account and
-settle_by.
+"""Parses a payment file: a table with the columns id, creditor, amount and asset, and optionally
+account and settle_by.
 
-The whole file is read and checked before anything is signed. Each fault names its line and column, and all are reported
-at once. A file may be submitted again after an interruption: the same id is the same payment, which is answered and not
-repeated.
+The whole file is validated before anything is signed. All errors are reported together, each with
+its line and column. A file can be resubmitted after an interruption, because a payment with the
+same id is not repeated.
 
-Decided here: what a line means. Not here: which table of a file is read (`payment_table`), headers (`columns`), amounts
-(`wallet.tabular.cell_amounts`, `wallet.tabular.amount_parser`) and times (`wallet.tabular.date_parser`).
+`payment_table` selects the table and `payment_columns` parses the header. `wallet.tabular` parses
+amounts and times.
 """
 
 import re
@@ -42,7 +42,7 @@ __all__ = ["FILE_BYTES_MAX", "LINES_MAX", "OPTIONAL", "REQUIRED", "Fault", "Line
 T = TypeVar("T")
 
 LINES_MAX: Final = 200_000
-"""Payments in one file."""
+"""Maximum number of payments in one file."""
 
 FIELD_LENGTH_MAX: Final = 256
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
@@ -50,55 +50,61 @@ _ACCOUNT: Final = re.compile("(0[xX])?[0-9a-fA-F]{40}")
 _ERRORS: Final = re.compile(
     r"#(NULL!|DIV/0!|VALUE!|REF!|NAME\?|NUM!|N/A|SPILL!|CALC!|WERT!|BEZUG!|NV|NOM\?|VALEUR!|#+)|Err:[0-9]+"
 )
-"""What a spreadsheet shows for a formula without a result (ECMA-376 part 1, section 18.17.3), also in German and French."""
+"""Matches spreadsheet formula errors (ECMA-376 part 1, section 18.17.3), including their German and
+French forms.
+"""
 
-_STRUCK: Final = "struck out: if it is not to be paid, delete the row; if it is, take the line away that runs through it"
+_STRUCK: Final = "struck out: delete the row, or remove the strikethrough if it should be paid"
 _AS_TEXT: Final = "format the column as text and enter it again"
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One valid payment."""
+    """One valid payment from a payment file."""
 
     number: int
-    """Number of the line in the file, counted from 1, the header included."""
+    """The 1-based line number in the file, counting the header."""
     id: PaymentId
     id_text: str
-    """The id as it is in the file."""
+    """The id as written in the file."""
     account: AccountId
     creditor: AccountId
     asset: str
     amount: str
-    """Digits and at most one point, however the file has it."""
+    """The amount, normalized to digits with at most one decimal point."""
     amount_minor: int
     settle_by_ms: int
     payee: str = ""
-    """By what the file names the payee, if not by his account: a name, an IBAN, or a bank and a number."""
+    """The payee's name, IBAN, or bank and account number as written in the file. Empty if the file
+    gives an account id.
+    """
 
 
 PayeeOf: TypeAlias = Callable[[str], AccountId]
-"""Says whose account a name, an IBAN or a number means. Raises `Refused` if that is not sure."""
+"""Resolves a payee's name, IBAN or account number to a ledger account. Raises `Refused` if there is
+no unique match.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class PaymentFile:
-    """The content of a payment file. Every line is either in `lines` or in `faults`."""
+    """A parsed payment file. Every line appears in either `lines` or `faults`."""
 
     lines: tuple[Line, ...]
     faults: tuple[Fault, ...]
     columns: tuple[str, ...] = ()
-    """The columns' names from the header."""
+    """The column names from the header."""
     remarks: tuple[str, ...] = ()
-    """Things that are not faults but that the user should know."""
+    """Warnings for the user that do not invalidate any line."""
     in_sheet: bool = False
-    """True if the file is a workbook."""
+    """Whether the file is a workbook."""
 
     def fault(self, line: int, column: str, sentence: str) -> Fault:
-        """Return a fault of a line's cell."""
+        """Create an error located at the given line and column."""
         return Fault(line, column, self.position(column), sentence, self.in_sheet)
 
     def position(self, column: str) -> int:
-        """Return a column's position, counted from 1; 0 if there is no such column."""
+        """Return a column's 1-based position, or 0 if the file has no such column."""
         return self.columns.index(column) + 1 if column in self.columns else 0
 
 
@@ -111,12 +117,16 @@ def parse(
     local: Local | None = None,
     payee_of: PayeeOf | None = None,
 ) -> PaymentFile:
-    """Read a file, either text with separated cells or a workbook, and return its payments and faults. Never raises
-    because of its content.
+    """Parse a payment file in text or workbook format. Invalid content is reported in the result
+    and never raises.
 
-    `account` pays where a line names no account. `ignored` names columns of the file that do not matter. `sheet` names the one to read of a
-    workbook. `local` makes a moment of a time that has no offset from UTC; without it, such times are faults.
-    `payee_of` is asked for each creditor that is no account; without it, such creditors are faults.
+    Args:
+        account: The paying account for lines that do not specify one.
+        ignored: Names of columns to ignore.
+        sheet: The worksheet to read, for a workbook.
+        local: Adds the UTC offset to times that lack one. Without it, such times are errors.
+        payee_of: Resolves creditors that are not account ids. Without it, such creditors are
+            errors.
     """
     try:
         table, header = chosen_table(content, sheet)
@@ -133,7 +143,10 @@ def parse(
 
 
 def _shared_ids(content: bytes, chosen: Table, lines: Sequence[Line]) -> Iterator[str]:
-    """Yield a remark for each other sheet that has ids of these lines: December's salaries under November's ids would count as paid."""
+    """Yield a warning for each other sheet that uses the same ids as `lines`.
+
+    For example, December's salaries would be treated as already paid if they reused November's ids.
+    """
     ids = {line.id_text for line in lines}
     for table in tables_in(content):
         header = None if table.name == chosen.name else find_header(table)
@@ -142,14 +155,15 @@ def _shared_ids(content: bytes, chosen: Table, lines: Sequence[Line]) -> Iterato
         theirs = {_texts(row, header.places).get("id") for row in table.rows()}
         if shared := len(ids & theirs):
             yield (
-                f"{shared} of these ids also stand in the sheet {table.name!r}. An id pays once, so what was paid from there counts as"
-                " already paid here: if these are other payments, give them ids of their own"
+                f"{shared} of these ids also appear in the sheet {table.name!r}. Each id is "
+                "paid only once, so payments made from that sheet count as already paid here. "
+                "If these are different payments, give them new ids"
             )
 
 
 @dataclass(frozen=True, slots=True)
 class _Meant:
-    """What cells mean beside what stands in them."""
+    """The context needed to interpret a payment file's cells."""
 
     terms: Terms
     account: AccountId | None
@@ -158,7 +172,7 @@ class _Meant:
 
 
 def _read(table: Table, header: Header, meant: _Meant, ignored: Collection[str]) -> PaymentFile:
-    """Return the table's payments and faults. Raises `Refused` for a damaged file."""
+    """Parse a table into payments and errors. Raises `Refused` if the file is corrupt."""
     above: list[Row] = []
     rows: list[Row] = []
     for row in table.rows(frozenset(header.places.values())):
@@ -170,7 +184,7 @@ def _read(table: Table, header: Header, meant: _Meant, ignored: Collection[str])
     if faults := header_faults(header, above, ignored) + hidden_faults(header, rows):
         return PaymentFile((), tuple(faults), header.names)
     lines = _lines(table, header, rows, faults, meant)
-    remarks = [] if rows else ["there are no payments below the line that names the columns"]
+    remarks = [] if rows else ["there are no payments below the header row"]
     return PaymentFile(tuple(lines), tuple(faults), header.names, tuple(remarks))
 
 
@@ -181,7 +195,7 @@ def _lines(
     faults: list[Fault],
     meant: _Meant,
 ) -> list[Line]:
-    """Return the valid payments, and add the faults of the others to `faults`."""
+    """Return the valid payments in `rows`, and append the errors of the other rows to `faults`."""
     places = header.places
     fitting: list[_Row] = []
     for row in rows:
@@ -213,35 +227,37 @@ def _texts(row: Row, places: dict[str, int]) -> dict[str, str]:
     for name, text in texts.items():
         if (
             name != "id" and not text.isascii()
-        ):  # wide letters and digits, as Japanese keyboards write them
+        ):  # normalize the full-width characters that Japanese keyboards produce
             texts[name] = normalize("NFKC", text)
     return texts
 
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    """One line's cells, and the list to which its faults are added."""
+    """One row being parsed, and the list that collects its errors."""
 
     row: Row
     places: dict[str, int]
     texts: dict[str, str]
-    """The cells' texts by column, without columns that the line lacks."""
+    """Cell text by column name. Columns that the row lacks are omitted."""
     faults: list[Fault]
 
     def text(self, name: str) -> str:
-        """Return the cell's text; empty if the line has no such column."""
+        """Return the text in column `name`, or an empty string if the row has no such cell."""
         return self.texts.get(name, "")
 
     def kind(self, name: str) -> Kind | None:
-        """Return what a workbook says about the cell; None for plain text."""
+        """Return the workbook's type for the cell in column `name`, or None for plain text."""
         return self.row.kinds.get(self.places.get(name, -1)) if self.row.kinds else None
 
     def number(self, name: str) -> Number | None:
-        """Return the number that a workbook's cell holds; None for text."""
+        """Return the numeric value of the workbook cell in column `name`, or None for text."""
         return self.row.numbers.get(self.places.get(name, -1)) if self.row.numbers else None
 
     def read(self, name: str, reader: Callable[[str], T]) -> T | None:
-        """Return the cell's value as `reader` gives it; if that refuses, note the fault and return None."""
+        """Parse the cell in column `name` with `reader`. On failure, record the error and return
+        None.
+        """
         text = self.text(name)
         try:
             if len(text) > FIELD_LENGTH_MAX:
@@ -249,7 +265,10 @@ class _Row:
             if not text and name in REQUIRED:
                 raise Refused(RejectReason.BAD_FIELD, "is empty")
             if self.kind(name) is Kind.FORMULA:
-                sentence = f"the formula {text!r} has no sure result in the file: open it in a spreadsheet and save it"
+                sentence = (
+                    f"the formula {text!r} has no reliable result in the file: open the file in a "
+                    "spreadsheet and save it"
+                )
                 raise Refused(RejectReason.BAD_FIELD, sentence)
             return reader(text)
         except Refused as refused:
@@ -262,10 +281,13 @@ class _Row:
 
 
 def _line(row: _Row, meant: _Meant, sign: DecimalSign, shows_points: bool) -> Line | None:
-    """Return the line's payment, or None after noting all its faults."""
+    """Parse a row into a payment, or record all of its errors and return None."""
     terms, account, local = meant.terms, meant.account, meant.local
     if not row.text("creditor") and not row.text("asset"):
-        sentence = "no payment, since creditor and asset are empty: delete the line if it is a total or a note"
+        sentence = (
+            "not a payment, because creditor and asset are empty: delete the line if it is a "
+            "total or a note"
+        )
         row.faults.append(Fault(row.row.number, "", 0, sentence))
         return None
 
@@ -277,7 +299,10 @@ def _line(row: _Row, meant: _Meant, sign: DecimalSign, shows_points: bool) -> Li
 
     def payer_of(text: str) -> AccountId:
         if not text and account is None:
-            raise Refused(RejectReason.BAD_FIELD, "no paying account: fill it in or give --account")
+            raise Refused(
+                RejectReason.BAD_FIELD,
+                "no paying account: fill in the account column or pass --account",
+            )
         return account_of(text) if text or account is None else account
 
     def creditor_of(text: str) -> AccountId:
@@ -293,7 +318,7 @@ def _line(row: _Row, meant: _Meant, sign: DecimalSign, shows_points: bool) -> Li
     )
     settle_by_ms = row.read("settle_by", lambda text: moment_ms(text, local) if text else 0)
     if payer is not None and payer == creditor:
-        row.fault("creditor", "payer and receiver are the same account")
+        row.fault("creditor", "payer and payee are the same account")
         return None
     if id_ is None or payer is None or creditor is None or asset is None:
         return None
@@ -314,34 +339,37 @@ def _line(row: _Row, meant: _Meant, sign: DecimalSign, shows_points: bool) -> Li
 
 
 def _is_account(text: str) -> bool:
-    """Whether this can only be an account, also one whose digits a spreadsheet has shortened."""
+    """Return whether `text` looks like an account id, including one that a spreadsheet converted to
+    scientific notation.
+    """
     return _ACCOUNT.fullmatch(text) is not None or _SHORTENED.fullmatch(text) is not None
 
 
 def _id(text: str, kind: Kind | None) -> PaymentId:
-    """Return the payment's id. Raises `Refused` if a spreadsheet has changed what was typed: with another id it
-    would be another payment, and would be paid again."""
+    """Parse a payment id. Raises `Refused` if a spreadsheet has altered it, because a changed id
+    would be paid as a new payment.
+    """
     if _SHORTENED.fullmatch(text):
         sentence = (
             f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: {_AS_TEXT}"
         )
         raise Refused(RejectReason.BAD_FIELD, sentence)
     if _ERRORS.fullmatch(text):
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is a spreadsheet's error, and no id")
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is a spreadsheet error, not an id")
     if kind is Kind.DATE:
-        sentence = f"a spreadsheet has made the date {text!r} of this id: {_AS_TEXT}"
+        sentence = f"a spreadsheet has converted this id to the date {text!r}: {_AS_TEXT}"
         raise Refused(RejectReason.BAD_FIELD, sentence)
     if kind is Kind.FORMATTED:
         sentence = (
-            f"the sheet holds the number {text} here and shows it in another way: {_AS_TEXT}"
-            f" (a spreadsheet keeps {DIGITS_MAX} digits of a number)"
+            f"the cell contains the number {text} but displays it differently: {_AS_TEXT} (a "
+            f"spreadsheet keeps {DIGITS_MAX} digits of a number)"
         )
         raise Refused(RejectReason.BAD_FIELD, sentence)
     return parse_id(text)
 
 
 def _asset(text: str, terms: Terms) -> str:
-    """Return the asset's code, which people also write in small letters."""
+    """Return the asset code for `text`, accepting lowercase."""
     capitals = text.upper()
     return capitals if capitals in terms.exponents else terms.known_asset(text)
 
@@ -349,10 +377,13 @@ def _asset(text: str, terms: Terms) -> str:
 def _amount(
     text: str, row: _Row, terms: Terms, asset: str, sign: DecimalSign, shows_points: bool
 ) -> tuple[str, int]:
-    """Return the amount in plain digits, and in minor units."""
+    """Parse an amount, and return it as a plain decimal string and in minor units."""
     decimals = terms.exponents[asset]
     if row.kind("amount") is Kind.DATE:
-        sentence = f"a spreadsheet has made the date {text!r} of this amount: format the column as a number and enter it again"
+        sentence = (
+            f"a spreadsheet has converted this amount to the date {text!r}: format the column as a "
+            "number and enter it again"
+        )
         raise Refused(RejectReason.BAD_FIELD, sentence)
     if (number := row.number("amount")) is not None:
         plain = amount_in_cell(number, asset, decimals)
@@ -366,5 +397,5 @@ def _is_new(line: Line, seen: dict[tuple[bytes, bytes], int], row: _Row, in_shee
     if first == line.number:
         return True
     where = f"cell {letters_of(row.places['id'] + 1)}{first}" if in_sheet else f"line {first}"
-    row.fault("id", f"the id {line.id_text!r} already stands in {where} for this account")
+    row.fault("id", f"the id {line.id_text!r} is already used in {where} for this account")
     return False

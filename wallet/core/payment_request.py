@@ -1,8 +1,11 @@
-"""A payment request: the payee says what he wants and for what, and anybody pays it by its one short text.
+"""Payment requests: short texts with which a payee asks for a payment, and which any payer can pay.
 
-On the ledger stands only its commitment, in the `payload_root` of the payment: 32 bytes that nobody can guess who has not seen the
-request, since it holds 16 random ones. The payee knows by it which of his requests was paid.
-Decided here: the text, the ids of a payer's attempts, and what a payment means for the payee. Not here: paying (`wallet._api.payment_requests`).
+The ledger stores only a 32-byte commitment to the request, in the payment's `payload_root`. The
+request contains 16 random bytes, so the commitment cannot be guessed without it. The payee uses the
+commitment to match a payment to its request.
+
+This module defines the text format, the ids of a payer's attempts, and how a payment is matched.
+`wallet.payment_requests` pays requests.
 """
 
 from collections.abc import Mapping
@@ -33,14 +36,16 @@ _ATTEMPT: Final = Tag(b"tallystick/payment-attempt")
 _encode: Final = msgspec.msgpack.encode
 
 REFERENCE_LENGTH_MAX: Final = 140
-"""Characters, as ISO 20022 has them for the text of a remittance."""
+"""Maximum length of a reference in characters, the same as for ISO 20022 remittance text."""
 CLOCK_MS: Final = 300_000
-"""By how much the payee's clock may be ahead."""
-ENDED: Final = "the request has ended: ask the payee for a new one"
+"""Tolerance for a payee's clock that runs ahead."""
+ENDED: Final = "the payment request has expired; ask the payee for a new one"
 
 
 class PaidLine(Protocol):
-    """A payment as its payee reads it in his history (`wallet.history.entries.Entry`)."""
+    """The fields of a history entry (`wallet.history.entries.Entry`) that are needed to match a
+    payment to a request.
+    """
 
     @property
     def place(self) -> str: ...
@@ -57,14 +62,23 @@ class PaidLine(Protocol):
 
 
 class RequestVerdict(StrEnum):
-    """What a payment means for the payee of a request."""
+    """The result of matching an incoming payment against a payment request. Only `PAID` is truthy.
+
+    Attributes:
+        PAID: The payment fulfils the request.
+        TOO_LITTLE: The amount is less than requested.
+        TOO_MUCH: The amount is more than requested.
+        TOO_LATE: The payment settled after the request expired.
+        WRONG_ASSET: The payment is in a different asset.
+        ANOTHER: The payment is not for this request.
+    """
 
     PAID = "paid"
     TOO_LITTLE = "too little"
     TOO_MUCH = "too much"
     TOO_LATE = "too late"
     PAID_TWICE = "paid twice"
-    """Another payment has paid the request before: give this one back."""
+    """An earlier payment has already paid the request. Refund this one."""
     WRONG_ASSET = "wrong asset"
     ANOTHER = "another request"
     NOT_SETTLED = "not settled"
@@ -76,24 +90,35 @@ class RequestVerdict(StrEnum):
 
 
 class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What is asked for, by whom, until when. `str` gives the text that travels, `read` takes it back."""
+    """A payee's request for a payment.
+
+    `str(request)` returns the text to send to the payer, and `PaymentRequest.read` parses it.
+
+    Attributes:
+        form: The format version.
+        chain: The network's chain id.
+        asset: The requested asset.
+        made_s: Creation time in Unix seconds.
+    """
 
     form: Literal[1]
     chain: Chain
     badge: Badge
-    """Who asks, signed by his bank."""
+    """The payee credential, signed by the payee's bank."""
     asset: AssetCode
     amount_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
-    """0: as much as the payer likes."""
+    """The requested amount in minor units, or 0 if the payer chooses the amount."""
     several: bool
-    """It may be paid several times: a donation, the sticker at a till."""
+    """Whether the request can be paid more than once, as for donations or a QR sticker at a
+    till.
+    """
     made_s: TimeS
     until_s: TimeS
-    """The ledger itself settles it no later."""
+    """Expiry time in Unix seconds. The ledger enforces it as the payment's settlement deadline."""
     secret: Bytes16
-    """Random: without it the commitment says nothing about the reference."""
+    """Random bytes that keep the commitment from revealing the reference."""
     reference: Annotated[str, Meta(min_length=1, max_length=REFERENCE_LENGTH_MAX)]
-    """The payee's own, such as an order's number. The payer sees it."""
+    """The payee's reference, such as an order number. It is visible to the payer."""
 
     def __str__(self) -> str:
         return _TEXT.write(self)
@@ -101,17 +126,30 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
     @staticmethod
     @own_errors
     def read(text: str) -> "PaymentRequest":
-        """The request of a text or a link. `NotSent` if it is none, or only a part of one."""
+        """Parse a payment request. The payee credential is not verified.
+
+        Args:
+            text: The request's text, or a link that contains it.
+
+        Returns:
+            The payment request.
+
+        Raises:
+            NotSent: The text is not a payment request, is incomplete or mistyped, or has an invalid
+                reference.
+        """
         found = _TEXT.read(text)
         if not is_name(found.reference):
             raise Refused(
-                RejectReason.BAD_FIELD, "the request's reference has characters that do not show"
+                RejectReason.BAD_FIELD, "the request's reference contains invisible characters"
             )
         return found
 
     @property
     def commitment(self) -> bytes:
-        """What the payment names on the ledger: 32 bytes. It stays the same when the badge is renewed."""
+        """The 32-byte hash that identifies this request on the ledger. It does not change when the
+        payee credential is renewed.
+        """
         asked = (
             self.form,
             self.chain,
@@ -128,43 +166,85 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     @property
     def payee(self) -> AccountId:
-        """The account that is to be paid."""
+        """The account to be paid."""
         return AccountId(self.badge.account)
 
     @property
     def name(self) -> str:
-        """Who asks. Believe it after `Wallet.confirm_request` has checked the bank's signature."""
+        """The payee's name. Do not trust it until `Wallet.verify_request` has checked the bank's
+        signature.
+        """
         return self.badge.name
 
     @property
     def until_ms(self) -> int:
+        """The expiry time in Unix milliseconds."""
         return self.until_s * 1_000
 
     def link(self, books: str) -> str:
-        """A link to the page where it can be paid. Browsers keep what stands behind `#` to themselves, so no server's log has it."""
+        """Return a link to the web page on which the request can be paid.
+
+        The request is in the URL fragment, which browsers do not send, so it never appears in
+        server logs.
+
+        Args:
+            books: Base URL of the books service.
+
+        Returns:
+            The URL of the payment page.
+        """
         return f"{books.rstrip('/')}/pay#{self}"
 
     def svg(self, books: str = "") -> str:
-        """The request as a QR code, an SVG element for a page. `books`: the code leads to their page, for customers without an app."""
+        """Render the request as a QR code in SVG format.
+
+        Args:
+            books: Base URL of the books service. If given, the code links to its payment page, for
+                customers without an app.
+
+        Returns:
+            An SVG element for embedding in a web page.
+        """
         from tallystick.wallet.core.qr_codes import svg
 
         return svg(self.link(books) if books else str(self))
 
     def png(self, books: str = "") -> bytes:
-        """As `svg`, a PNG file for paper and mail."""
+        """Render the request as a QR code in PNG format, for print and email.
+
+        Args:
+            books: Base URL of the books service. If given, the code links to its payment page.
+
+        Returns:
+            The contents of the PNG file.
+        """
         from tallystick.wallet.core.qr_codes import png
 
         return png(self.link(books) if books else str(self))
 
     def attempt(self, payer: bytes, number: int, named: bytes = b"") -> PaymentId:
-        """The id of a payer's attempt number 0, 1, …: the same in every process and on every machine of his.
+        """Derive the payment id for one of a payer's attempts to pay this request.
 
-        `named`: which of several payments, if the request may be paid several times.
+        Args:
+            payer: The paying account.
+            number: The attempt number, starting at 0.
+            named: Distinguishes the payments of a request that can be paid more than once.
+
+        Returns:
+            The id, which is the same in every process and on every machine.
         """
         return PaymentId(_ATTEMPT.hash(_encode((self.commitment, payer, named, number))))
 
     def verdict(self, payment: PaidLine, paid_by: str | None = None) -> RequestVerdict:
-        """What a payment that came in means. `paid_by`: the place of the one that has paid this request already, if you know one."""
+        """Check whether an incoming payment fulfils this request.
+
+        Args:
+            payment: An entry from the payee's history.
+            paid_by: Position of the payment that already paid this request, if known.
+
+        Returns:
+            `RequestVerdict.PAID`, or the reason why the payment does not fulfil the request.
+        """
         if payment.request != self.commitment or payment.account != self.payee:
             return RequestVerdict.ANOTHER
         if payment.moved <= 0 or getattr(payment, "status", "settled") != "settled":
@@ -187,7 +267,9 @@ _TEXT: Final = ShortText(Codec(PaymentRequest, bytes_max=2_048), "TALLYSTICK", "
 
 
 def _minor(amount: Decimal) -> int:
-    """Minor units of an amount that has all of its asset's decimals, as those of the books have."""
+    """Convert an amount to minor units. It must have all of its asset's decimal places, as amounts
+    from the books service do.
+    """
     exponent = amount.as_tuple().exponent
     return int(amount.scaleb(-exponent)) if isinstance(exponent, int) else 0
 
@@ -196,22 +278,35 @@ def _minor(amount: Decimal) -> int:
 def check_request(
     request: PaymentRequest, genesis: Genesis, chain: int, now_ms: int
 ) -> ParticipantEntry:
-    """Return the bank that must have signed the request's badge, which the caller checks. `NotSent` for a request that nobody should pay."""
+    """Validate a payment request and return the bank that issued its payee credential.
+
+    The caller must verify the bank's signature. Raises `NotSent` if the request must not be paid.
+    """
     if request.chain != chain:
         raise Refused(RejectReason.WRONG_CHAIN, "the request is for another network")
-    # Payers count from `made_s` how long the ledger alone prevents a second payment.
+    # Payers use `made_s` to compute how long the ledger alone prevents a duplicate payment.
     if request.made_s * 1_000 > now_ms + CLOCK_MS:
-        detail = "the request was made in the future: this machine's clock is wrong, or the payee's"
+        detail = (
+            "the request's creation time is in the future; check this machine's clock and the "
+            "payee's"
+        )
         raise Refused(RejectReason.BAD_FIELD, detail)
-    # A badge is looked at as of the request's end if that has come: who repeats a payment later hears that it is paid.
+    # For an expired request, check the credential as of the expiry time, so that a later retry
+    # still reports that the request is paid.
     return check_badge(request.badge, genesis, min(now_ms, request.until_ms))
 
 
 @own_errors
 def check_reference(text: object) -> str:
-    """The reference of a new request. `NotSent` unless it shows what it says, and for the number of a payment card."""
+    """Validate and return the reference for a new payment request.
+
+    Raises `NotSent` for a wrong length, invisible characters, surrounding spaces or a card number.
+    """
     if not isinstance(text, str) or not 1 <= len(text) <= REFERENCE_LENGTH_MAX or not is_name(text):
-        detail = f"a reference has 1 to {REFERENCE_LENGTH_MAX} characters that show, with no space at an end"
+        detail = (
+            f"the reference must be 1 to {REFERENCE_LENGTH_MAX} visible characters, without "
+            "leading or trailing spaces"
+        )
         raise Refused(RejectReason.BAD_FIELD, detail)
     refuse_card_numbers([text], "a reference")
     return text
@@ -221,11 +316,17 @@ def check_reference(text: object) -> str:
 def amount_to_pay(
     request: PaymentRequest, amount: Decimal | str | None, exponents: Mapping[str, int]
 ) -> int:
-    """Minor units that the payer pays. `amount`: his own wish, which an open request needs; otherwise it must be what is asked for."""
+    """Return the amount to pay for a request, in minor units.
+
+    `amount` is required if the request has no fixed amount. Otherwise it must be omitted or equal
+    the requested amount.
+    """
     exponent = exponents.get(request.asset, money.decimals_of(request.asset))
     wish = None if amount in (None, "") else minor_of(amount, exponent)
     if wish is None and not request.amount_minor:
-        raise Refused(RejectReason.BAD_FIELD, "the request leaves the amount open: say how much")
+        raise Refused(
+            RejectReason.BAD_FIELD, "the request has no fixed amount; specify how much to pay"
+        )
     if wish is not None and request.amount_minor not in (0, wish):
         asked = money.format_amount(request.amount_minor, exponent)
         raise Refused(RejectReason.BAD_FIELD, f"the request asks for {asked} {request.asset}")

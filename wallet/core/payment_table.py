@@ -1,7 +1,7 @@
-"""Finds the table of payments in a file, whatever kind of file it is.
+"""Selects the table of payments in a CSV, xlsx or ods file.
 
-Decided here: which sheet of a workbook is read. If several have payments somebody must choose, since whoever is not asked believes that all
-of them are paid.
+If several sheets contain payments, the user must choose one. Otherwise they might assume that all
+sheets were paid.
 """
 
 from collections.abc import Sequence
@@ -17,15 +17,18 @@ from tallystick.wallet.tabular.xlsx_reader import OLD_OR_LOCKED, ZIP, sheet_tabl
 from tallystick.wallet.tabular.zip_parts import BROKEN, no_workbook, opened
 
 FILE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Allows 300 bytes a line."""
+"""Maximum size of a payment file, which allows 300 bytes per line."""
 
 SHEETS_NAMED_MAX: Final = 10
-"""How many sheets a message names."""
+"""Maximum number of sheet names listed in an error message."""
 
 
 def chosen_table(content: bytes, sheet: str = "") -> tuple[Table, Header]:
-    """Return the table that has our columns, and its header. `sheet` names it, in capitals or not. Raises `Refused` if there is none, or if
-    several sheets have payments and none is named."""
+    """Return the table that has the payment columns, and its header.
+
+    `sheet` selects a worksheet by name, ignoring case. Raises `Refused` if there is no such table,
+    or if several sheets have payments and `sheet` is empty.
+    """
     tables = tables_in(content)
     is_packed = content.startswith(ZIP)
     if sheet:
@@ -33,8 +36,8 @@ def chosen_table(content: bytes, sheet: str = "") -> tuple[Table, Header]:
     found = [(table, header) for table in tables if (header := find_header(table))]
     if not found:
         if not any(True for table in tables for _ in table.rows()):
-            raise _refused("the file is empty: its first line must name the columns")
-        raise _refused(f"no line names the columns {', '.join(REQUIRED)}")
+            raise _refused("the file is empty: it must start with a header row")
+        raise _refused(f"no header row with the columns {', '.join(REQUIRED)} was found")
     whole = [each for each in found if not each[1].missing()]
     chosen = whole[0] if whole else max(found, key=lambda each: len(each[1].places))
     if is_packed and len(tables) > 1:
@@ -43,15 +46,18 @@ def chosen_table(content: bytes, sheet: str = "") -> tuple[Table, Header]:
 
 
 def tables_in(content: bytes, encoding: str = "") -> Sequence[Table]:
-    """Return every visible sheet of a workbook, or a text file read in each way in which it can be. Raises `Refused` for what is neither.
+    """Return every visible sheet of a workbook, or one table per candidate separator of a text
+    file.
 
-    `encoding` is that of a text file that is not Unicode.
+    `encoding` applies to text files that are not Unicode. Raises `Refused` if the file is too large
+    or unreadable.
     """
     if len(content) > FILE_BYTES_MAX:
         raise _refused(f"the file is larger than {FILE_BYTES_MAX} bytes: split it")
     if content.startswith(OLD_OR_LOCKED):
         raise _refused(
-            "an old workbook (.xls), or one with a password: save it as .xlsx without a password, or as CSV"
+            "the workbook is in the old .xls format or is password-protected: save it as "
+            ".xlsx without a password, or as CSV"
         )
     return _sheets(content) if content.startswith(ZIP) else text_tables(content, encoding)
 
@@ -69,16 +75,17 @@ def _named(sheet: str, tables: Sequence[Table]) -> Table:
     for table in tables:
         if table.name.strip().casefold() == wanted:
             return table
-    there = f"those that people see are {_names(tables)}" if tables else "a text file has none"
+    there = f"the visible sheets are {_names(tables)}" if tables else "text files have no sheets"
     raise _refused(f"there is no sheet {sheet!r}: {there}")
 
 
 def _check_alone(tables: Sequence[Table], chosen: Table) -> None:
-    """Raise `Refused` if other sheets have payments as well."""
+    """Raise `Refused` if any sheet other than `chosen` also contains payments."""
     paying = [each for each in tables if each is chosen or has_payments(each)]
     if len(paying) > 1:
         raise _refused(
-            f"{len(paying)} sheets have payments, {_names(paying)}: say which one to pay, such as --sheet {paying[-1].name!r}"
+            f"{len(paying)} sheets have payments, {_names(paying)}: choose one, such as "
+            f"--sheet {paying[-1].name!r}"
         )
 
 

@@ -1,6 +1,7 @@
-"""Draws a text as a QR code (ISO/IEC 18004): for pages, for paper, and in the terminal.
+"""Renders text as a QR code (ISO/IEC 18004) for web pages, print and terminals.
 
-In capital letters a payment request fits the compact alphabet, and any camera reads it from a screen or a sticker.
+Payment requests are uppercase, so they fit the compact alphanumeric mode and are easy to scan from
+a screen or sticker.
 """
 
 import io
@@ -10,32 +11,34 @@ from typing import Final
 import segno
 
 PIXELS: Final = 6
-"""Of one module, in PNG files."""
+"""Size of one QR module in PNG files, in pixels."""
 
 
 def svg(text: str) -> str:
-    """The code as an SVG element that stands in a page as it is, and takes the size that the page gives it."""
+    """Render `text` as a QR code in an inline SVG element that scales to its container."""
     out = io.BytesIO()
     _code(text).save(out, kind="svg", xmldecl=False, omitsize=True, nl=False, light="white")
     return out.getvalue().decode()
 
 
 def png(text: str) -> bytes:
-    """The code as a PNG file."""
+    """Render `text` as a QR code in PNG format."""
     out = io.BytesIO()
     _code(text).save(out, kind="png", scale=PIXELS)
     return out.getvalue()
 
 
 def terminal(text: str) -> str:
-    """The code as lines of half blocks, for a terminal of 80 columns."""
+    """Render `text` as a QR code of half-block characters for an 80-column terminal."""
     out = io.StringIO()
     _code(text).terminal(out, compact=True)
     return out.getvalue()
 
 
 def as_file(text: str, name: PurePath) -> bytes | None:
-    """The content of a file with this name: a picture for `.svg` and `.png`, the text for `.txt`. None for other endings."""
+    """Encode `text` according to the extension of `name`: a QR code for `.svg` and `.png`, or plain
+    text for `.txt`. Return None for other extensions.
+    """
     match name.suffix.lower():
         case ".svg":
             return svg(text).encode()

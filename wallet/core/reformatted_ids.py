@@ -1,9 +1,9 @@
-"""Tells whether a payment's id may be an earlier one that a spreadsheet has rewritten: 0001 became 1, and 2026-12
-became Dec-26.
+"""Detects payment ids that a spreadsheet may have reformatted, such as 0001 to 1, or 2026-12 to
+Dec-26.
 
-Spreadsheets take such texts for numbers and dates. For the ledger a new id means another payment, so it would be
-paid again. Decided here: when two ids are similar enough. Ids that programs count up (1.9, 1.10; 2026-01-02,
-2026-02-01) are different ids, and are not reported. Not here: whether the payments are otherwise the same.
+Spreadsheets convert such ids to numbers and dates. The ledger treats a changed id as a new payment
+and would pay it again. Sequential ids (1.9 and 1.10, or 2026-01-02 and 2026-02-01) are treated as
+distinct. The caller compares the other payment details.
 """
 
 import re
@@ -15,10 +15,10 @@ from typing import Final
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 
 PADDED_TO_MAX: Final = 20
-"""Longest id, in digits, that is tried with its leading zeros restored."""
+"""Maximum length in digits to which leading zeros are restored."""
 
 DAYS_MAX: Final = 31
-"""Of a month."""
+"""Maximum number of days in a month."""
 
 _DECIMAL: Final = re.compile(r"[0-9]+\.[0-9]+")
 _PART: Final = re.compile(r"[0-9]{1,4}|[A-Za-z]{3,}")
@@ -29,20 +29,23 @@ _MONTHS: Final = (
     "jan ene gen", "feb fev", "mar mrt mrz", "apr abr avr", "may mai mag mei maj", "jun giu", "jul lug", "aug ago aou", "sep set",
     "oct okt out ott", "nov", "dec dez dic",
 )  # fmt: skip
-"""How the names of each month begin in English, Dutch, French, German, Italian, Portuguese, Spanish and Swedish."""
+"""Prefixes of each month's name in English, Dutch, French, German, Italian, Portuguese, Spanish and
+Swedish.
+"""
 
 _MONTH: Final = {name: n for n, names in enumerate(_MONTHS, start=1) for name in names.split()}
 
 
 def is_respelled(before: str, after: str) -> bool:
-    """Return whether a spreadsheet, or a person who typed the list again, may have changed the id `before` into
-    `after`."""
+    """Return whether a spreadsheet, or retyping by hand, could have changed the id `before` into
+    `after`.
+    """
     if before == after:
         return False
     if before.casefold() == after.casefold():
         return True
     if before.isdigit() and after.isdigit():
-        kept = before[:DIGITS_MAX]  # a spreadsheet replaces further digits by zeros
+        kept = before[:DIGITS_MAX]  # spreadsheets replace later digits with zeros
         return before.lstrip("0") == after.lstrip("0") or after == kept.ljust(len(before), "0")
     if _DECIMAL.fullmatch(before):
         return after == before.strip("0").rstrip(".") or after == before.rstrip("0").rstrip(".")
@@ -50,8 +53,9 @@ def is_respelled(before: str, after: str) -> bool:
 
 
 def marks_of(id_text: str) -> frozenset[str]:
-    """Return keys that an id shares with every id that it may have been or may become, so that such ids are found
-    without comparing all with all."""
+    """Return index keys that an id shares with all of its possible reformattings, so that matches
+    can be found without comparing every pair.
+    """
     marks = {id_text.casefold()}
     if id_text.isdigit():
         marks.add(id_text.lstrip("0"))
@@ -66,8 +70,11 @@ def marks_of(id_text: str) -> frozenset[str]:
 
 
 def former_spellings(id_text: str) -> Iterator[str]:
-    """Yield the ids under which the same line may have been paid: what a spreadsheet makes of this one, and what it may have made this one of.
-    Used for earlier payments of which only the id's digest is known."""
+    """Yield the alternative spellings under which an id may already have been paid, covering
+    reformatting in both directions.
+
+    Used when only the hash of an earlier payment's id is known.
+    """
     spellings = [id_text.upper(), id_text.lower(), id_text.capitalize()]
     if id_text.isdigit():
         number = id_text.lstrip("0") or "0"
@@ -82,7 +89,9 @@ def former_spellings(id_text: str) -> Iterator[str]:
 
 
 def _dates(text: str) -> Iterator[str]:
-    """Yield every day and month that the parts of a text may be, as programs and the spreadsheets of most countries write them."""
+    """Yield every date that the parts of `text` could represent, in the formats common in programs
+    and spreadsheets.
+    """
     values = list(map(_value, _parts(text)))
     if len(values) not in (2, 3):
         return
@@ -100,8 +109,9 @@ def _dates(text: str) -> Iterator[str]:
 
 
 def _is_same_date(before: str, after: str) -> bool:
-    """Return whether both texts are the same date in another order or spelling. A spreadsheet may add the year, the
-    first of the month, or seconds."""
+    """Return whether two texts are the same date in different formats. A spreadsheet may add the
+    year, the first day of the month, or seconds.
+    """
     ours, theirs = _parts(before), _parts(after)
     if min(len(ours), len(theirs)) < 2 or _shape(before) == _shape(after):
         return False
@@ -118,16 +128,20 @@ def _is_same_date(before: str, after: str) -> bool:
 
 
 def _parts(text: str) -> list[str]:
-    """Return the parts of a date or time; empty if the text can be neither."""
+    """Split a date or time into its parts. Return an empty list if `text` is neither."""
     parts = _PART.findall(text) if _DATE.fullmatch(text) else []
     return parts if all(part.isdigit() or part[:3].lower() in _MONTH for part in parts) else []
 
 
 def _value(part: str) -> int:
-    """Return a part's number: a year without its century, a month by its name."""
+    """Convert a date part to a number, dropping the century from years and resolving month
+    names.
+    """
     return int(part) % 100 if part.isdigit() else _MONTH[part[:3].lower()]
 
 
 def _shape(text: str) -> str:
-    """Return the text's pattern, which is equal for texts that one program may have written on two days."""
+    """Return the format pattern of a date text. Different dates in the same format have the same
+    pattern.
+    """
     return re.sub(r"[A-Za-z]+", "a", re.sub(r"[0-9]{1,3}", "9", _YEAR.sub("#", text)))

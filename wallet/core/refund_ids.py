@@ -1,7 +1,9 @@
-"""The names of refunds: every program of a payee makes the same ones, so that nothing is given back twice.
+"""Deterministic ids and labels for refunds. All of a payee's programs derive the same ones, so
+nothing is refunded twice.
 
-Refunds of one payment stand in numbered places. Each also names the payment, and 12 bytes that stand for the payee's own name of it.
-Not here: that refunds never add up to more than the payment (`wallet.payment_requests.request_payer`).
+The refunds of a payment are numbered. Each also identifies the payment and carries a 12-byte label
+derived from the payee's name for the refund. `wallet.payment_requests.refunds` ensures that the
+total never exceeds the payment.
 """
 
 import hmac
@@ -17,12 +19,16 @@ LABEL_BYTES: Final = 12
 
 
 def refund_id(height: int, index: int, number: int) -> PaymentId:
-    """The id of refund number 0, 1, … of the payment at this place."""
+    """Return the id of refund `number` (starting at 0) of the payment at the given block height and
+    index.
+    """
     return PaymentId(_REFUND.hash(msgspec.msgpack.encode((height, index, number))))
 
 
 def refund_label(place: str, name: str, secret: bytes) -> bytes:
-    """What stands on the ledger for a refund's name; nobody guesses it without the request's secret. Zeros for no name."""
+    """Return the on-ledger label for a named refund, or zeros if `name` is empty. It cannot be
+    guessed without the request's secret.
+    """
     if not name:
         return bytes(LABEL_BYTES)
     return hmac.digest(secret, f"{place} {name}".encode(), "sha256")[:LABEL_BYTES]

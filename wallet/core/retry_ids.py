@@ -1,7 +1,7 @@
-"""Makes the ids under which a rejected payment is paid again.
+"""Derives the ids under which a rejected payment is retried.
 
-An id pays once and is used up by a rejection as well. The new id follows from the old one, so whoever pays the line again, on whatever
-computer and however often, does it under the same new id, and at most one of them is paid.
+A rejection consumes the payment's id. Retry ids are derived deterministically from the original, so
+every retry of a line uses the same id on any computer, and at most one of them is paid.
 """
 
 import re
@@ -17,24 +17,26 @@ from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import id_from_reference, parse_id
 
 ATTEMPTS_MAX: Final = 20
-"""How often one line may be rejected and paid again."""
+"""Maximum number of retries for one line."""
 
 _MARK: Final = "/again-"
 _LATER: Final = re.compile(f"(.+){_MARK}([0-9]{{1,2}})")
 
 
 def id_text_of_attempt(id_text: str, id_: PaymentId, attempt: int) -> str:
-    """Return the reference of a line's later attempt: `0002/again-1` for the first one after 0002 was rejected. Attempt 0 is the line itself."""
+    """Return the id text for a retry, such as `0002/again-1` for the first retry of 0002. Attempt 0
+    is the original id.
+    """
     if not attempt:
         return id_text
     text = plain(id_text)
     if not _is_reference(text, id_) or len(f"{text}{_MARK}{ATTEMPTS_MAX}") > REFERENCE_LENGTH_MAX:
-        text = id_.hex()  # an id may be written in several ways, in capitals or with 0x
+        text = id_.hex()  # canonical form, since hex may be uppercase or start with 0x
     return f"{text}{_MARK}{attempt}"
 
 
 def attempt_of(line: Line, attempt: int) -> Line:
-    """The line under the id of a later attempt."""
+    """Return a copy of `line` with the id of the given attempt."""
     if not attempt:
         return line
     text = id_text_of_attempt(line.id_text, line.id, attempt)
@@ -42,7 +44,7 @@ def attempt_of(line: Line, attempt: int) -> Line:
 
 
 def sent_as(line: Line, id_: PaymentId) -> Line:
-    """The line under the id that its payment has: its own, or that of a later attempt."""
+    """Return the attempt of `line` that has the id `id_`, or `line` itself if none does."""
     if id_ == line.id:
         return line
     later = (attempt_of(line, attempt) for attempt in range(1, ATTEMPTS_MAX + 1))
@@ -50,7 +52,9 @@ def sent_as(line: Line, id_: PaymentId) -> Line:
 
 
 def ids_after(id_text: str, id_: PaymentId) -> Iterator[PaymentId]:
-    """Yield the ids of the attempts that may follow a payment, in their order. The payment may itself be a later attempt."""
+    """Yield, in order, the ids of the retries that can follow a payment. The payment may itself be
+    a retry.
+    """
     done = 0
     if (later := _LATER.fullmatch(plain(id_text))) and _is_reference(later[0], id_):
         id_text, done = later[1].strip(), int(later[2])

@@ -1,4 +1,6 @@
-"""Signed transactions. Their bytes never change, so they can be sent any number of times."""
+"""Encoded signed transactions. Their bytes are immutable, so they can safely be resent any number
+of times.
+"""
 
 from dataclasses import dataclass
 
@@ -14,20 +16,28 @@ from tallystick.wallet.errors import own_errors
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """One transaction's bytes with its names."""
+    """An encoded, signed transaction and its identifiers.
+
+    Attributes:
+        raw: The bytes that are sent to nodes.
+        reference: The transaction's identifiers.
+        valid_until_ms: The deadline for ordering, in Unix milliseconds.
+    """
 
     raw: bytes
     reference: Reference
     valid_until_ms: int
     asset: str
-    """Empty for a transaction that moves nothing."""
+    """The asset code, or an empty string if the transaction moves no money."""
 
     __repr__ = readable
 
 
 @own_errors
 def names_of(transaction: Transaction, digester: Digester) -> Reference:
-    """The names of a transaction, signed or not. `Refused` out of bounds, or for another network."""
+    """Return the identifiers of a signed or unsigned transaction. Raises `NotSent` if it is invalid
+    or for another network.
+    """
     if transaction.chain != digester.domain.chain:
         raise Refused(RejectReason.WRONG_CHAIN)
     raw = encode(transaction)
@@ -37,7 +47,9 @@ def names_of(transaction: Transaction, digester: Digester) -> Reference:
 
 @own_errors
 def seal(transaction: Transaction, digester: Digester) -> Signed:
-    """Encode a signed transaction. `Refused` without a signature, out of bounds, or for another network."""
+    """Encode a signed transaction. Raises `NotSent` if it is unsigned, invalid or for another
+    network.
+    """
     if not transaction.witnesses:
         raise Refused(RejectReason.NO_SIGNATURE)
     if transaction.chain != digester.domain.chain:
@@ -52,5 +64,5 @@ def seal(transaction: Transaction, digester: Digester) -> Signed:
 
 @own_errors
 def unseal(raw: bytes, digester: Digester) -> Signed:
-    """As `seal`, for the bytes of a signed transaction."""
+    """Build a `Signed` from an encoded transaction, with the same checks as `seal`."""
     return seal(decode(raw), digester)

@@ -1,7 +1,9 @@
-"""Writes a value as one short text that people copy, scan and mail, and reads it back however it arrived.
+"""Encodes a value as a short text that can be copied, scanned or emailed, and decodes it
+tolerantly.
 
-The text is a scheme, a colon, and base32 (RFC 4648) of the canonical encoding with four bytes of its digest, so that a mistyped or
-shortened text is refused. In capital letters it fits the compact alphabet of QR codes.
+The text is a scheme, a colon, and the base32 (RFC 4648) of the canonical encoding plus a four-byte
+checksum, which detects typos and truncation. It is uppercase to fit the compact alphanumeric mode
+of QR codes.
 """
 
 import base64
@@ -19,21 +21,27 @@ from tallystick.network.wire.reason_codes import RejectReason
 T = TypeVar("T")
 
 TEXT_LENGTH_MAX: Final = 4_096
-"""Characters: ten signatures, the longest reference in four-byte letters, and a link around it need less than 3,000."""
+"""Maximum text length. A link with ten signatures and the longest reference in four-byte characters
+needs fewer than 3,000 characters.
+"""
 _CHECK_BYTES: Final = 4
 _BETWEEN: Final = re.compile(r"[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+")
-"""What mail programs, messengers and editors put into a long text, including quotation markers."""
+"""Matches the characters that email clients, messengers and editors insert into long text,
+including quote markers.
+"""
 BREAKS_MAX: Final = 256
-"""Breaks that are tried as the end of a text; the longest text has fewer lines of 12 characters."""
+"""Maximum number of breaks tried as the end of a text. This covers the longest text wrapped at 12
+characters per line.
+"""
 
 
 class ShortText(Generic[T]):
-    """How values of one type are written."""
+    """Codec between values of one type and their checksummed text form."""
 
     __slots__ = ("_codec", "_find", "_tag", "scheme", "what")
 
     def __init__(self, codec: Codec[T], scheme: str, what: str) -> None:
-        """`what`: the value's name in messages, such as "a payment request"."""
+        """Create a codec. `what` names the value in error messages, such as "a payment request"."""
         self._codec = codec
         self._find = re.compile(rf"{scheme}:([A-Z2-7]+)")
         self._tag = Tag(b"tallystick/short-text")
@@ -41,24 +49,28 @@ class ShortText(Generic[T]):
         self.what = what
 
     def write(self, value: T) -> str:
-        """The text, in capital letters."""
+        """Encode `value` as uppercase text."""
         raw = self._codec.encode(value)
         text = base64.b32encode(raw + self._tag.hash(raw)[:_CHECK_BYTES]).decode("ascii")
         return f"{self.scheme}:{text.rstrip('=')}"
 
     def read(self, text: str) -> T:
-        """The value of a text, also inside a link, in small letters, broken into lines or quoted in a mail. `Refused` says what is wrong with it."""
+        """Decode a value from text. Raises `Refused` if the text is invalid.
+
+        The text may be lowercase, embedded in a link, wrapped across lines or quoted in an email.
+        """
         if len(text) > TEXT_LENGTH_MAX:
             raise Refused(
-                RejectReason.OVERSIZED, f"{self.what} has at most {TEXT_LENGTH_MAX} characters"
+                RejectReason.OVERSIZED,
+                f"{self.what} must not be longer than {TEXT_LENGTH_MAX} characters",
             )
         pieces = _BETWEEN.split(unquote(text).upper())
         found = self._find.search("".join(pieces))
         if found is None:
-            detail = f"this is not {self.what}: it begins with {self.scheme}:"
+            detail = f"this is not {self.what}: it must begin with {self.scheme}:"
             raise Refused(RejectReason.BAD_FIELD, detail)
-        # Words that follow the text, such as a greeting, have been joined to it. It ends at one of
-        # the breaks, and the checksum shows at which.
+        # Any trailing words, such as an email sign-off, were joined to the text above. Try each
+        # break as the end; the checksum identifies the right one.
         begin, end = found.span(1)
         breaks = [each for each in accumulate(map(len, pieces)) if begin < each < end]
         for each in (end, *breaks[:BREAKS_MAX]):
@@ -69,7 +81,7 @@ class ShortText(Generic[T]):
         raise Refused(RejectReason.BAD_FIELD, detail)
 
     def _value(self, body: str) -> T | None:
-        """The value, None if a part of the text is wrong."""
+        """Decode a base32 body, or return None if it is malformed or its checksum is wrong."""
         try:
             joined = base64.b32decode(body + "=" * (-len(body) % 8))
             raw, check = joined[:-_CHECK_BYTES], joined[-_CHECK_BYTES:]

@@ -1,7 +1,8 @@
-"""Builds unsigned transactions: takes amounts as people write them, and returns minor units and checked fields.
+"""Builds unsigned transactions, converting decimal amounts to minor units and validating every
+field.
 
-Decided here: the fields of each transaction, and that none is out of bounds. Time and randomness come in
-as arguments. Not here: signatures (`approvals`, `wallet.keys.signers`), whether the money is there (the ledger's answer).
+The current time and any randomness are passed as arguments. Signing happens in `approvals` and
+`wallet.keys.signers`, and the ledger checks balances.
 """
 
 from collections.abc import Mapping, Sequence
@@ -62,7 +63,9 @@ T = TypeVar(
 )
 
 VALID_FOR_MS: Final = 600_000
-"""Ten minutes: longer than any fail-over, short enough that a lost payment soon has provably expired."""
+"""Default validity period of ten minutes: longer than any failover, but short enough that a lost
+payment soon provably expires.
+"""
 
 id_from_uetr = own_errors(payment_details.id_from_uetr)
 id_from_reference = own_errors(payment_details.id_from_reference)
@@ -73,7 +76,7 @@ uetr_of = payment_details.uetr_of
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """The lists of a `Change`, sorted."""
+    """The sorted lists of limits, tiers, assets and roles that make up a `Change`."""
 
     limits: tuple[NewLimit, ...] = ()
     tiers: tuple[NewTier, ...] = ()
@@ -83,17 +86,25 @@ class Parts:
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What is needed to build transactions for a network. All of it follows from the genesis document."""
+    """The network parameters needed to build transactions, derived from the genesis document.
+
+    Attributes:
+        chain: The chain id.
+        lane: The lane number.
+        genesis_hash: Hash of the genesis document.
+        max_validity_ms: The longest validity period that the network allows.
+    """
 
     chain: int
     lane: int
     genesis_hash: bytes
     max_validity_ms: int
     exponents: Mapping[str, int]
-    """Asset code → decimal places."""
+    """Number of decimal places, by asset code."""
 
     @classmethod
     def of(cls, genesis: Genesis) -> "Terms":
+        """Derive the terms from a genesis document."""
         hash_ = genesis_hash(genesis)
         exponents = {asset.code: asset.exponent for asset in genesis.assets}
         return cls(
@@ -106,7 +117,11 @@ class Terms:
 
     @own_errors
     def known_asset(self, asset: str) -> str:
-        """Returns `asset`. `Refused(UNKNOWN_ASSET)` if the network does not have it."""
+        """Return `asset` if the network has it.
+
+        Raises:
+            NotSent: The asset is unknown (UNKNOWN_ASSET).
+        """
         if asset not in self.exponents:
             known = ", ".join(sorted(self.exponents)) or "none"
             raise Refused(
@@ -116,25 +131,39 @@ class Terms:
         return asset
 
     def with_assets(self, codes: Sequence[str]) -> "Terms":
-        """The same network with the assets that were added since genesis."""
+        """Return a copy that also includes `codes`, the assets added since genesis."""
         added = {code: money.decimals_of(code) for code in codes}
         return replace(self, exponents=MappingProxyType(added | dict(self.exponents)))
 
     def decimals(self, asset: str) -> int:
-        """Decimal places of an asset, also of one that was added since genesis."""
+        """Return the number of decimal places of `asset`, including assets added since genesis."""
         return self.exponents.get(asset, money.decimals_of(asset))
 
     @own_errors
     def minor(self, amount: Decimal | str, asset: str) -> int:
-        """Minor units. `Refused` for an unknown asset, too many decimals, zero, a sign or a float."""
+        """Convert a decimal amount to minor units.
+
+        Args:
+            amount: A `Decimal`, or a string such as "12.50".
+            asset: The asset code.
+
+        Returns:
+            The amount in minor units.
+
+        Raises:
+            NotSent: The asset is unknown, or the amount is zero, signed, a float or has too many
+                decimal places.
+        """
         return payment_details.minor_of(amount, self.exponents[self.known_asset(asset)])
 
     def text(self, minor: int, asset: str) -> str:
-        """The amount as people write it, with all of the asset's decimals."""
+        """Format minor units as a decimal string with all of the asset's decimal places."""
         return money.format_amount(minor, self.decimals(asset))
 
     def root_account(self, participant: ParticipantId) -> AccountId:
-        """The participant's account of serial 0, which the genesis document opens."""
+        """Return a participant's root account: the account with serial 0, which is opened at
+        genesis.
+        """
         return account_id(self.chain, participant, 0)
 
 
@@ -152,15 +181,19 @@ def transfer(
     settle_by_ms: int = 0,
     payload_root: bytes = ZERO,
 ) -> Transfer:
-    """An unsigned payment. `now_ms` and `settle_by_ms` in milliseconds since 1970; `Refused` if a field is out of bounds."""
+    """Build an unsigned transfer. Times are Unix milliseconds. Raises `NotSent` if a field is
+    invalid.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     if account == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
     if settle_by_ms != 0 and settle_by_ms < now_ms:
-        raise Refused(RejectReason.BAD_FIELD, "settle_by lies in the past")
+        raise Refused(RejectReason.BAD_FIELD, "settle_by is in the past")
     if settle_by_ms > bounds.TIME_MS_MAX:
-        raise Refused(RejectReason.BAD_FIELD, "settle_by is no time in milliseconds")
+        raise Refused(
+            RejectReason.BAD_FIELD, "settle_by is out of range; expected Unix time in milliseconds"
+        )
     draft = Transfer(
         *envelope,
         creditor=creditor,
@@ -184,7 +217,9 @@ def issue(
     valid_for_ms: int | None = None,
     payload_root: bytes = ZERO,
 ) -> Issue:
-    """Unsigned: the asset's issuer (root account `account`) creates an amount in `creditor`."""
+    """Build an unsigned transaction that issues new units of an asset to `creditor`. `account` must
+    be the issuer's root account.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     draft = Issue(
@@ -210,13 +245,16 @@ def open_account(
     valid_for_ms: int | None = None,
     payload_root: bytes = ZERO,
 ) -> OpenAccount:
-    """Unsigned: a participant's root account opens an account. Keys are sorted here; `seed` is 16 random bytes, kept secret."""
+    """Build an unsigned transaction in which a participant's root account opens an account.
+
+    `keys` may be in any order. `seed` must be 16 secret random bytes.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     ordered = account_keys(keys, threshold)
     if not 0 <= tier <= 3:
-        raise Refused(RejectReason.BAD_FIELD, "tiers are 0 to 3")
+        raise Refused(RejectReason.BAD_FIELD, "tier must be between 0 and 3")
     if len(seed) != 16:
-        raise Refused(RejectReason.BAD_FIELD, "the seed has 16 bytes")
+        raise Refused(RejectReason.BAD_FIELD, "seed must be 16 bytes")
     draft = OpenAccount(
         *envelope,
         keys=ordered,
@@ -240,7 +278,10 @@ def replace_keys(
     valid_for_ms: int | None = None,
     payload_root: bytes = ZERO,
 ) -> ReplaceKeys:
-    """Unsigned: `holder` gets these keys, sorted here. `account` is the same, or the root account of its participant."""
+    """Build an unsigned transaction that replaces the keys of `holder`.
+
+    `account` must be `holder` or its participant's root account. `keys` may be in any order.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("holder", holder)
     return sound(ReplaceKeys(*envelope, holder, account_keys(keys, threshold), threshold))
@@ -260,7 +301,9 @@ def activate_spare(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> ActivateSpare:
-    """Unsigned: a participant's root account puts its spare id with new keys in its member's place."""
+    """Build an unsigned transaction in which a bank's root account replaces its validator with its
+    spare id and new keys.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     names = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
     draft = ActivateSpare(*envelope, *names, tuple(checkpoint_keys))
@@ -280,7 +323,9 @@ def change_members(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> ChangeMembers:
-    """Unsigned: the governor's root account changes the members of the next epoch. The lists are sorted here."""
+    """Build an unsigned transaction in which the governor changes the validator set for the next
+    epoch. The lists may be in any order.
+    """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     draft = ChangeMembers(
         *envelope,
@@ -302,7 +347,9 @@ def change(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Change:
-    """Unsigned: the holder of the role changes limits, tiers, assets or roles."""
+    """Build an unsigned transaction that changes limits, tiers, assets or roles. `account` must
+    hold the required role.
+    """
     if valid_for_ms is None:
         valid_for_ms = _less_than_allowed(terms)
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
@@ -320,12 +367,16 @@ def raise_level(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> RaiseLevel:
-    """Unsigned: the governor's root account raises the level, with what the members signed. `Refused` if too few did.
+    """Build an unsigned protocol upgrade from the validators' readiness signatures.
 
-    It is valid for as long as that counts, at most.
+    `account` must be the governor's root account. The transaction expires no later than the
+    signatures. Raises `NotSent` if too few validators are ready.
     """
     if not ready.enough:
-        detail = f"{len(ready.ready)} members are ready for level {ready.level}, {ready.wanted} are needed"
+        detail = (
+            f"only {len(ready.ready)} of the required {ready.wanted} validators are ready for "
+            f"level {ready.level}"
+        )
         raise Refused(RejectReason.TOO_FEW_READY, detail)
     if valid_for_ms is None:
         valid_for_ms = _less_than_allowed(terms)
@@ -343,8 +394,12 @@ def _without_fault(draft: T) -> T:
 
 
 def same_intent(one: Transaction, other: Transaction) -> bool:
-    """Whether two transactions mean the same, whatever their deadline, signatures, random seed and the values that they replace. A payment
-    that may wait is the same as one that may not: whoever hears that the first one was rejected pays again."""
+    """Return whether two transactions request the same operation.
+
+    Deadlines, signatures, random seeds and replaced values are ignored. A holdable payment matches
+    the equivalent plain transfer, because a caller who is told that the first one was rejected
+    would pay again.
+    """
     if isinstance(one, Payment) or isinstance(other, Payment):
         one, other = _as_transfer(one), _as_transfer(other)
     return _bare(one) == _bare(other)
@@ -369,7 +424,8 @@ def _as_transfer(transaction: Transaction) -> Transaction:
 def _bare(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
-    if isinstance(transaction, Change):  # once it has settled, the same wish replaces other values
+    # after it settles, the same change replaces different values
+    if isinstance(transaction, Change):
         lists = {
             name: tuple(
                 msgspec.structs.replace(each, replaces=ZERO) for each in getattr(transaction, name)
@@ -381,50 +437,55 @@ def _bare(transaction: Transaction) -> Transaction:
 
 
 def sound(draft: T) -> T:
-    """The draft, encoded and decoded: msgspec checks bounds only when it decodes."""
+    """Validate a transaction by encoding and decoding it. msgspec checks field limits only when
+    decoding.
+    """
     return cast("T", decode(encode(draft)))
 
 
 @own_errors
 def account_keys(keys: Sequence[bytes], threshold: int) -> tuple[bytes, ...]:
-    """The keys as the ledger sorts them. `Refused` if an account cannot have them."""
+    """Validate an account's keys and threshold, and return the keys in ledger order. Raises
+    `NotSent` if they are invalid.
+    """
     _check_key_types(keys)
     ordered = tuple(sorted(set(keys)))
     if len(ordered) != len(keys) or not 1 <= len(ordered) <= bounds.SIGNATURES_MAX:
         raise Refused(
-            RejectReason.BAD_FIELD, f"an account has 1 to {bounds.SIGNATURES_MAX} different keys"
+            RejectReason.BAD_FIELD,
+            f"an account must have 1 to {bounds.SIGNATURES_MAX} distinct keys",
         )
     if not all(check_spend_key(key) for key in ordered):
         raise Refused(RejectReason.BAD_KEY)
     if not 1 <= threshold <= len(ordered):
-        raise Refused(RejectReason.BAD_FIELD, "the threshold lies between 1 and the number of keys")
+        raise Refused(RejectReason.BAD_FIELD, "threshold must be between 1 and the number of keys")
     return ordered
 
 
 def _check_key_types(keys: object) -> None:
-    """`Refused`, with a hint, if `keys` is not a list of public keys."""
+    """Raise `Refused` with a hint unless `keys` is a sequence of `bytes` public keys."""
     if isinstance(keys, bytes | str) or not isinstance(keys, Sequence):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"keys are a list of public keys, not {payment_details.kind_of(keys)}",
+            f"keys must be a list of public keys, not {payment_details.kind_of(keys)}",
         )
     for key in keys:
         if isinstance(key, bytes):
             continue
         advice = ""
         if isinstance(getattr(key, "key", None), bytes):
-            advice = ": a signer's public key is its `key`"
+            advice = ": pass the signer's `key` attribute"
         elif isinstance(key, str):
-            advice = ": bytes.fromhex(…) makes bytes of hex"
+            advice = ": convert hex with bytes.fromhex(…)"
         raise Refused(
             RejectReason.BAD_KEY,
-            f"a public key is 33 bytes, not {payment_details.kind_of(key)}{advice}",
+            f"a public key must be 33 bytes, not {payment_details.kind_of(key)}{advice}",
         )
 
 
 def check_account(name: str, account: bytes) -> None:
     if len(account) != 20:
-        raise Refused(RejectReason.BAD_FIELD, f"{name} has {len(account)} bytes, an account has 20")
+        raise Refused(RejectReason.BAD_FIELD, f"{name} must be 20 bytes, got {len(account)}")
 
 
 def envelope_of(
@@ -435,30 +496,39 @@ def envelope_of(
     valid_for_ms: int | None,
     payload_root: bytes = ZERO,
 ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
-    """The fields of `transactions.Envelope` in their order, checked."""
+    """Validate and return the fields common to all transactions, in the order of
+    `transactions.Envelope`.
+    """
     check_account("account", account)
     if len(id_) != 32:
-        raise Refused(RejectReason.BAD_FIELD, f"id has {len(id_)} bytes, it needs 32")
+        raise Refused(RejectReason.BAD_FIELD, f"id must be 32 bytes, got {len(id_)}")
     if len(payload_root) != 32:
         raise Refused(
-            RejectReason.BAD_FIELD, f"payload_root has {len(payload_root)} bytes, it needs 32"
+            RejectReason.BAD_FIELD, f"payload_root must be 32 bytes, got {len(payload_root)}"
         )
     until_ms = _deadline(terms, now_ms, valid_for_ms)
     return terms.chain, terms.lane, account, id_, until_ms, payload_root
 
 
 def _less_than_allowed(terms: Terms) -> int:
-    """The validity of kinds that a level brought. Nodes of 0.2.0 judge it by the ledger's last block, which may be some seconds old."""
+    """Return the default validity period for transaction types added by a protocol upgrade.
+
+    It is at most half the network's maximum, because 0.2.0 nodes check it against the last block's
+    time, which may be several seconds old.
+    """
     return min(VALID_FOR_MS, terms.max_validity_ms // 2)
 
 
 def _deadline(terms: Terms, now_ms: int, valid_for_ms: int | None) -> int:
-    """The time until which it may be ordered. `valid_for_ms` None: `VALID_FOR_MS`, or less if the network allows less."""
+    """Return the deadline for ordering a transaction. `valid_for_ms` defaults to `VALID_FOR_MS`,
+    capped at the network's maximum.
+    """
     if valid_for_ms is None:
         valid_for_ms = min(VALID_FOR_MS, terms.max_validity_ms)
     if not 1 <= valid_for_ms <= terms.max_validity_ms:
         raise Refused(
             RejectReason.TOO_FAR_DEADLINE,
-            f"a validity of {valid_for_ms} ms is not within 1 … {terms.max_validity_ms} ms",
+            f"the validity period must be between 1 and {terms.max_validity_ms} ms, got "
+            f"{valid_for_ms} ms",
         )
     return now_ms + valid_for_ms

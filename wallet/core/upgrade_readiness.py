@@ -1,6 +1,8 @@
-"""A level of the network, seen by its governor: what it brings in words, which members are ready for it, and whether they are enough.
+"""Verifies the validators' readiness signatures for a protocol upgrade, and describes what each
+protocol level adds.
 
-Decided here: which members' signatures a raise takes. Not here: asking their nodes (`wallet.reads.protocol_level`), what a level is to a node (`contracts.protocol_levels`).
+`wallet.reads.protocol_level` collects the signatures from the nodes, and `contracts.levels` defines
+the levels.
 """
 
 from collections import Counter
@@ -22,33 +24,47 @@ from tallystick.wallet.errors import own_errors
 BRINGS: Final[Mapping[int, tuple[str, ...]]] = {
     2: (
         "AML limits, tiers of accounts, assets and roles can be changed while the network runs: `tallystick change`",
-        "releases from before 0.2.0 stop at the raise, and go on once 0.2.0 is installed",
-        "no node can go back to a release from before 0.2.0",
+        (
+            "nodes with a release older than 0.2.0 stop at the upgrade, and resume once 0.2.0 is "
+            "installed"
+        ),
+        "nodes can no longer be downgraded to a release older than 0.2.0",
     ),
     3: (
-        "a payment to which an AML rule objects can wait for a person of the payer's bank, where a limit of rule R02 says so",
-        "banks name who decides, and above which amount two must; approved services can say something about payments",
-        "apps from before this release call the receipts of such payments false: renew them first",
+        (
+            "a payment that breaches an AML rule can be held for review by the payer's bank, up "
+            "to the limit of rule R02"
+        ),
+        (
+            "banks appoint reviewers and set a threshold for dual approval; approved services can "
+            "submit attestations about payments"
+        ),
+        (
+            "apps built on an earlier release reject the receipts of such payments as invalid: "
+            "upgrade them first"
+        ),
     ),
 }
-"""What changes for people with each level."""
+"""User-facing descriptions of what each protocol level adds."""
 
 FILE_BYTES_MAX: Final = 64 * 1024
-"""64 members take 16 kB."""
+"""Maximum size of a readiness file. 64 validators take 16 kB."""
 
 _Hex = Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{2})*$", max_length=128)]
 
 
 class ReadyAnswer(msgspec.Struct, frozen=True):
-    """What one member's node signed. Answers of nodes and files have this form."""
+    """One validator's signed statement that it is ready for a protocol level, as returned by its
+    node and stored in files.
+    """
 
     member: Annotated[int, msgspec.Meta(ge=0, lt=2**16)]
     level: Annotated[int, msgspec.Meta(ge=2, lt=2**16)]
     meaning: _Hex
-    """32 bytes."""
+    """Hash of the level's definition (32 bytes, in hex)."""
     until_ms: Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
     signature: _Hex
-    """64 bytes."""
+    """Signature by the validator's vote key (64 bytes, in hex)."""
 
 
 class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,37 +75,48 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """Which members have signed that their nodes know a level."""
+    """The validators that have signed that they support a protocol level, and those that have
+    not.
+    """
 
     level: int
     meaning: bytes
-    """What these members mean by the level, 32 bytes; empty if there are none."""
+    """The 32-byte hash of the level's definition that the ready validators signed. Empty if none is
+    ready.
+    """
     ready: tuple[Ready, ...]
-    """Genuine, by ascending member, each once."""
+    """The verified signatures, one per validator, in ascending order of validator id."""
     missing: Mapping[int, str]
-    """Every other member → why."""
+    """The reason why each remaining validator is not ready, by validator id."""
     wanted: int
-    """How many a raise needs."""
+    """Number of ready validators required for the upgrade."""
     quorum: int
-    """How many the network needs to settle."""
+    """Number of validators required to settle payments."""
 
     @property
     def enough(self) -> bool:
+        """Whether enough validators are ready for the upgrade."""
         return len(self.ready) >= self.wanted
 
     @property
     def survives(self) -> int:
-        """How many of the members that are ready may fail after the raise, while the others go on."""
+        """Number of ready validators that can fail after the upgrade without stopping the
+        network.
+        """
         return max(0, len(self.ready) - self.quorum)
 
     @property
     def until_ms(self) -> int:
-        """The raise must be in a block by then. 0 if nobody is ready."""
+        """Deadline by which the upgrade must be ordered, in Unix milliseconds. 0 if no validator is
+        ready.
+        """
         return min((each.until_ms for each in self.ready), default=0)
 
 
 def wanted_of(members: MemberSet) -> int:
-    """How many members must be ready: one more than a quorum, or all."""
+    """Return the number of validators that must be ready for an upgrade: a quorum plus one, or all
+    of them if that is fewer.
+    """
     return min(len(members), members.quorum + 1)
 
 
@@ -102,11 +129,13 @@ def readiness(
     now_ms: int,
     why: Mapping[int, str] | None = None,
 ) -> Readiness:
-    """Check what members signed. One that is not genuine, is over, or means something else by the level than most is missing, with its reason.
+    """Verify the validators' readiness signatures for `level`.
 
-    `why`: what is known of members that gave no answer.
+    A validator is reported as missing, with a reason, if its signature is invalid or expired, or
+    covers a different definition of the level than most others. `why` gives the reasons for
+    validators that did not respond.
     """
-    missing = {int(member): "its node was not asked" for member in members.ids} | dict(why or {})
+    missing = {int(member): "its node was not queried" for member in members.ids} | dict(why or {})
     genuine: dict[int, ReadyAnswer] = {}
     for answer in answers:
         fault = _fault(answer, level, members, chain, lane, now_ms)
@@ -124,7 +153,7 @@ def readiness(
             ready.append(Ready(NodeId(member), answer.until_ms, bytes.fromhex(answer.signature)))
             missing.pop(member, None)
         else:
-            missing[member] = f"its release means something else by level {level} than the others"
+            missing[member] = f"its release defines level {level} differently from the others"
     kept = {member: missing[member] for member in sorted(missing) if NodeId(member) in members}
     return Readiness(
         level, bytes.fromhex(meaning), tuple(ready), kept, wanted_of(members), members.quorum
@@ -134,23 +163,25 @@ def readiness(
 def _fault(
     answer: ReadyAnswer, level: int, members: MemberSet, chain: int, lane: int, now_ms: int
 ) -> str | None:
-    """Why the ledger would not count this, or None."""
+    """Return the reason why the ledger would not count a readiness signature, or None if it
+    would.
+    """
     key = members.vote_keys.get(NodeId(answer.member))
     if key is None:
-        return "it is no member"
+        return "it is not a validator"
     if answer.level != level:
         return f"it signed for level {answer.level}"
     if answer.until_ms <= now_ms:
-        return "what it signed is over: ask it again"
+        return "its signature has expired; request a new one"
     meaning, signature = bytes.fromhex(answer.meaning), bytes.fromhex(answer.signature)
     if len(meaning) != 32 or len(signature) != 64:
-        return "what it signed is not genuine"
+        return "its signature is invalid"
     said = ready_message(chain, lane, level, meaning, answer.until_ms)
-    return None if verify_vote(key, said, signature) else "what it signed is not genuine"
+    return None if verify_vote(key, said, signature) else "its signature is invalid"
 
 
 def answers_of(found: Readiness) -> tuple[ReadyAnswer, ...]:
-    """The same signatures as nodes gave them."""
+    """Convert verified readiness signatures back to the form that nodes return."""
     return tuple(
         ReadyAnswer(
             each.member, found.level, found.meaning.hex(), each.until_ms, each.signature.hex()
@@ -160,17 +191,19 @@ def answers_of(found: Readiness) -> tuple[ReadyAnswer, ...]:
 
 
 def to_bytes(answers: Iterable[ReadyAnswer]) -> bytes:
-    """A file with what members signed: JSON."""
+    """Encode readiness signatures as a JSON file."""
     file = _File("tallystick/ready", 1, tuple(answers))
     return msgspec.json.format(msgspec.json.encode(file), indent=1) + b"\n"
 
 
 @own_errors
 def from_bytes(content: bytes) -> tuple[ReadyAnswer, ...]:
-    """Read such a file. `Refused` if it is none. What it holds is checked by `readiness`."""
+    """Decode a readiness file without verifying its signatures; `readiness` does that. Raises
+    `NotSent` if the file is malformed.
+    """
     try:
         return msgspec.json.decode(content, type=_File).ready
     except (msgspec.DecodeError, ValueError) as error:
         raise Refused(
-            RejectReason.MALFORMED, f"not a file of `network level ready`: {error}"
+            RejectReason.MALFORMED, f"not a file written by `network level ready`: {error}"
         ) from None

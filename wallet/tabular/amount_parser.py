@@ -1,8 +1,8 @@
-"""Turns amounts as people and spreadsheets write them into the one spelling that `money.parse_amount` accepts.
+"""Normalizes amounts in local formats to the form that `money.parse_amount` accepts.
 
-Decided here: whether a file writes decimals with a point or with a comma. One cell often does not show it (1.250 may
-be 1250 or 1.25), so the whole column is examined; an amount that remains ambiguous is refused. Not here: how many
-decimals an asset has.
+A single cell often does not reveal the decimal separator (1.250 may be 1250 or 1.25), so the whole
+column is examined. An amount that remains ambiguous is rejected. The caller supplies the asset's
+number of decimal places.
 """
 
 import re
@@ -14,7 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 _BLANKS: Final = " \u00a0\u2009\u202f'’"
-"""Characters that may separate thousands, in Swiss and SI style among others."""
+"""Thousands separators used in Swiss, SI and other styles."""
 
 _WRITTEN: Final = re.compile(rf"([^\d.,+()#-]*)(\d[\d.,{_BLANKS}]*?)([^\d.,]*)")
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?[Ee][+-]?\d+")
@@ -27,13 +27,17 @@ _CURRENCIES: Final = {
     "₫": ("VND",), "฿": ("THB",), "₱": ("PHP",), "₦": ("NGN",), "RM": ("MYR",), "Rp": ("IDR",), "R": ("ZAR",),
     "Euro": ("EUR",), "Euros": ("EUR",), "Dollar": _DOLLARS, "Dollars": _DOLLARS, "Yen": ("JPY",), "Franken": ("CHF",), "Pounds": ("GBP",),
 }  # fmt: skip
-"""What spreadsheets and people write beside amounts."""
+"""Currency symbols and names that may appear next to an amount, and the assets that they can
+denote.
+"""
 _IN_ANY_CASE: Final = {unit.casefold(): assets for unit, assets in _CURRENCIES.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class DecimalSign:
-    """The decimal sign of a file, and the line and text of the amount that proves it. `mark` is empty if none does."""
+    """A file's decimal separator, and the line and text of the amount that determines it. `mark` is
+    empty if no amount does.
+    """
 
     mark: str = ""
     line: int = 0
@@ -41,8 +45,9 @@ class DecimalSign:
 
 
 def decimal_sign(amounts: Iterable[tuple[int, str]]) -> DecimalSign:
-    """Return the decimal sign that some amount proves; `amounts` are (line, text). A point outweighs a comma, since
-    it is the documented sign."""
+    """Infer the decimal separator from (line, text) pairs. If both occur, the point wins, because
+    it is the documented separator.
+    """
     found = DecimalSign()
     for line, text in amounts:
         mark = _shown(text)
@@ -56,11 +61,14 @@ def decimal_sign(amounts: Iterable[tuple[int, str]]) -> DecimalSign:
 def plain_amount(
     text: str, asset: str, decimals: int, sign: DecimalSign, *, shows_points: bool = False
 ) -> str:
-    """Return the amount as digits with at most one point. Raises `Refused`, which says what is ambiguous and how to
-    write it instead.
+    """Normalize an amount to digits with at most one decimal point.
 
-    `decimals` is the number that the asset has. `shows_points`: without any other evidence a point in this file is a
-    decimal point. A text that is no amount at all is returned unchanged.
+    Text that is not an amount is returned unchanged. An ambiguous amount raises `Refused` with
+    advice on how to write it.
+
+    Args:
+        decimals: The asset's number of decimal places.
+        shows_points: Whether to assume a decimal point if there is no other evidence.
     """
     if _SHORTENED.fullmatch(text):
         sentence = (
@@ -77,12 +85,14 @@ def plain_amount(
     mark = sign.mark or ("." if shows_points and "," not in number else "")
     if not mark and "." not in number and "," not in number:
         mark = "."
-    if not mark and decimals == 0:  # then it separates thousands
+    if not mark and decimals == 0:  # the asset has no decimals, so this is a thousands separator
         mark = "," if "." in number else "."
     if not mark:
         whole, _, thousandths = number.replace(",", ".").partition(".")
         one, other = f"{whole}{thousandths}", f"{whole}.{thousandths}"
-        sentence = f"{text!r} may mean {one} or {other}, and no other amount in the file tells"
+        sentence = (
+            f"{text!r} may mean {one} or {other}, and no other amount in the file shows which"
+        )
         raise Refused(RejectReason.BAD_FIELD, f"{sentence}: write {one}.00 or {other[:-1]}")
     whole, _, fraction = number.partition(mark)
     if _is_grouped(whole, mark) and (fraction.isdigit() or mark not in number):
@@ -90,14 +100,18 @@ def plain_amount(
         return f"{digits}.{fraction}" if fraction else digits
     if sign.mark:
         names = {".": "point", ",": "comma"}
-        sentence = f"{text!r} does not go with {sign.text!r} in line {sign.line}, which has a decimal {names[mark]}"
-        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: write all amounts in one way")
+        sentence = (
+            f"{text!r} is inconsistent with {sign.text!r} in line {sign.line}, which has a decimal "
+            f"{names[mark]}"
+        )
+        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: use the same format for all amounts")
     return text
 
 
 def _shown(text: str) -> str:
-    """Return the decimal sign that an amount proves by itself; empty if it could have either, or is not a valid
-    number."""
+    """Return the decimal separator of an unambiguous amount, or an empty string if the amount is
+    ambiguous or invalid.
+    """
     written = _WRITTEN.fullmatch(text)
     number = written[2].strip(_BLANKS) if written else ""
     points, commas = number.count("."), number.count(",")
@@ -114,8 +128,9 @@ def _shown(text: str) -> str:
 
 
 def _is_grouped(whole: str, mark: str) -> bool:
-    """Return whether the text is digits, or digits in groups of thousands (or of lakhs: 12,34,567) with one kind of
-    separator."""
+    """Return whether `whole` is plain digits, or digits grouped in thousands or lakhs (12,34,567)
+    with a single kind of separator.
+    """
     if whole.isdigit():
         return True
     separators = set(whole) - set("0123456789")
@@ -129,10 +144,10 @@ def _is_grouped(whole: str, mark: str) -> bool:
 
 
 def check_unit(text: str, unit: str, asset: str) -> None:
-    """Raise `Refused` if a currency beside the number is not the line's asset."""
-    unit = unit.strip("-–— ")  # in Switzerland a dash stands for no cents
+    """Raise `Refused` if the currency written next to an amount does not match the line's asset."""
+    unit = unit.strip("-–— ")  # Swiss notation uses a dash for zero cents
     if unit and unit.upper() != asset and asset not in _IN_ANY_CASE.get(unit.casefold(), ()):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"{text!r} has {unit!r} beside the number, and the asset is {asset}: write the number alone",
+            f"{text!r} includes the unit {unit!r}, but the asset is {asset}: write only the number",
         )

@@ -1,7 +1,8 @@
-"""Reads an amount from a number in a workbook: what the cell shows is paid, or nothing is.
+"""Reads an amount from a numeric workbook cell, requiring the displayed and stored values to agree.
 
-A cell may hold 12.5 and show 13, or hold 1250 and show 1.25. Whoever looks at the sheet has seen and approved what it shows, and whoever
-computes with it gets what it holds. So both must be the same amount, to the last decimal that the asset has.
+A cell can store 12.5 and display 13, or store 1250 and display 1.25. Users approve the displayed
+value, while formulas use the stored one. The two must therefore match to the asset's last decimal
+place.
 """
 
 from decimal import ROUND_HALF_UP, Context, Decimal
@@ -18,27 +19,30 @@ _WIDE: Final = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
 def amount_in_cell(number: Number, asset: str, decimals: int) -> str:
-    """Return the amount as digits with at most one point. Raises `Refused` if the cell shows another one.
+    """Return a cell's amount as a plain decimal string. Raises `Refused` if the cell displays a
+    different amount.
 
-    `decimals` is the number that the asset has. A computed 333.3333 that is shown as 333.33 is 333.33.
+    `decimals` is the asset's number of decimal places. A computed 333.3333 that is displayed as
+    333.33 is read as 333.33.
     """
     kept = _ROUNDED.plus(number.held)
     held, seen = _text(kept), number.shown
     payable = _to(kept, decimals)
     if payable != _to(number.held, decimals):
         raise _refused(
-            f"the sheet holds {number.held:f}, and spreadsheets keep {DIGITS_MAX} digits of a number: format the cell as text and enter the amount again"
+            f"the cell contains {number.held:f}, but spreadsheets keep only {DIGITS_MAX} "
+            "digits of a number: format the cell as text and enter the amount again"
         )
-    advice = f"format the column as a number with {decimals} decimals, and look at it again"
+    advice = f"format the column as a number with {decimals} decimals, and check the amounts"
     if seen.number is None:
         shows = f"shows {seen.text!r}" if seen.text else "shows no number"
-        raise _refused(f"the cell {shows}, and holds {held}: {advice}")
+        raise _refused(f"the cell {shows} but contains {held}: {advice}")
     check_unit(seen.text, seen.beside, asset)
     if seen.number == payable:
         return f"{payable:f}"
-    if seen.number == kept:  # more decimals than the asset has, and people see them
+    if seen.number == kept:  # the cell displays more decimals than the asset has
         return held
-    raise _refused(f"the cell shows {seen.text}, and holds {held}: {advice}")
+    raise _refused(f"the cell shows {seen.text} but contains {held}: {advice}")
 
 
 def _to(number: Decimal, decimals: int) -> Decimal:

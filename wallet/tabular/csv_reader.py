@@ -1,8 +1,8 @@
-"""Reads text files with a table in them, as people, spreadsheets and other systems save them (RFC 4180 and its common
-variants).
+"""Reads delimited text files: RFC 4180 CSV and the common variants that spreadsheets and other
+systems produce.
 
-Decided here: the encoding, the line ends, and how a line is split into cells for a given separator. Not here: which
-separator is right; the caller uses the table in which it finds its columns.
+This module handles encodings, line endings and splitting lines into cells. It returns one table per
+candidate separator, and the caller picks the one that has the expected columns.
 """
 
 import csv
@@ -19,13 +19,15 @@ from tallystick.wallet.tabular.rows import Row
 SEPARATORS: Final = (",", ";", "\t", "|")
 
 LINES_MAX: Final = 2**20
-"""Lines of a text file, including empty ones: as many as a spreadsheet has rows."""
+"""Maximum number of lines in a text file, including empty ones. Equal to a spreadsheet's row
+limit.
+"""
 
 LINE_LENGTH_MAX: Final = 64 * 1024
-"""Characters in a line: twice the longest cell of a spreadsheet."""
+"""Maximum line length in characters, twice a spreadsheet's cell limit."""
 
 CELL_LINES_MAX: Final = 20
-"""Lines that one cell may have."""
+"""Maximum number of lines that one cell may span."""
 
 _MARKS: Final = {
     b"\xef\xbb\xbf": "utf-8-sig",
@@ -36,26 +38,31 @@ _MARKS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class TextTable:
-    """A text file read with one separator."""
+    """A text file parsed with one particular separator."""
 
     lines: list[str]
     separator: str
     first: int = 0
-    """Index of the line with which the table begins."""
+    """Index of the table's first line."""
     name: str = ""
     is_grid: bool = False
     is_encoding_assumed: bool = False
-    """True if the file is not Unicode and was read as Windows-1252 because no encoding was named."""
+    """Whether the file is not Unicode and was decoded as Windows-1252 because no encoding was
+    specified.
+    """
 
     @property
     def shows_points(self) -> bool:
-        """True if commas separate the cells: a comma is then hardly the decimal sign as well."""
+        """Whether the separator is a comma, which makes a decimal comma unlikely."""
         return self.separator == ","
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the rows: see `Table`. A quote that is not closed makes only its own line a fault, unless the
-        following lines close it. A cell of `one_line` must not enclose a separator then. Otherwise
-        one forgotten quote would hide all payments up to the next one."""
+        """Yield the table's rows, as specified by `Table`.
+
+        An unclosed quote invalidates only its own line, unless a following line closes it. In that
+        case, cells at the `one_line` positions must not contain a separator. Otherwise one missing
+        quote would hide every payment up to the next quote.
+        """
         place = self.first
         while place < len(self.lines):
             line = self.lines[place]
@@ -70,15 +77,16 @@ class TextTable:
             except csv.Error as error:
                 joined, more = self._joined(number, one_line)
                 row = joined or Row(
-                    number, (), fault=f"not CSV: {error}; check the quotes in this line"
+                    number, (), fault=f"invalid CSV: {error}; check the quotes in this line"
                 )
                 place += more
             if not row.is_blank:
                 yield row
 
     def _joined(self, number: int, one_line: frozenset[int]) -> tuple[Row | None, int]:
-        """Return the row that begins in this line and ends in a later one, and how many further lines it has; (None,
-        0) if there is no such row."""
+        """Parse a multi-line row that starts at line `number`. Return it with its number of
+        additional lines, or (None, 0) on failure.
+        """
         read = 0
 
         def following() -> Iterator[str]:
@@ -101,10 +109,10 @@ class TextTable:
 
 
 def text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
-    """Return the file read once with each possible separator.
+    """Return one table for each candidate separator of a text file.
 
-    `encoding` applies if the file is neither UTF-8 nor UTF-16; the default is Windows-1252. Raises
-    `Refused` if the file has too many lines, or is not valid in the named encoding.
+    `encoding` applies if the file is neither UTF-8 nor UTF-16, and defaults to Windows-1252. Raises
+    `Refused` if the file has too many lines or is not valid in the specified encoding.
     """
     text = _unicode_text(content)
     is_assumed = text is None and not encoding
@@ -116,7 +124,7 @@ def text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
     if len(lines) > LINES_MAX:
         raise _too_long()
     declared = lines[0].strip().strip('"')
-    if declared[:4].lower() == "sep=":  # for Excel, which does not show this line
+    if declared[:4].lower() == "sep=":  # Excel's separator directive, which it hides
         separator = lines[0].lstrip(' "')[4:5] or ","
         return [TextTable(lines, separator, first=1, is_encoding_assumed=is_assumed)]
     return [TextTable(lines, each, is_encoding_assumed=is_assumed) for each in SEPARATORS]
@@ -131,14 +139,14 @@ def _decoded(content: bytes, encoding: str) -> str:
         return content.decode(encoding)
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
-        message = f"line {line} is not valid {encoding}: name another encoding"
+        message = f"line {line} is not valid {encoding}: specify another encoding"
     except (LookupError, ValueError):
         message = f"unknown encoding {encoding!r}: use a name such as windows-1250 or iso-8859-2"
     raise Refused(RejectReason.BAD_FIELD, message)
 
 
 def _unicode_text(content: bytes) -> str | None:
-    """Return the text of a UTF-8 or UTF-16 file; None for any other file."""
+    """Decode a UTF-8 or UTF-16 file. Return None for any other encoding."""
     for mark, encoding in _MARKS.items():
         if content.startswith(mark):
             return content.decode(encoding, errors="replace")

@@ -1,7 +1,7 @@
-"""Reads times as people and spreadsheets write them.
+"""Parses dates and times in the formats that users and spreadsheets commonly produce.
 
-Decided here: a day without a time lasts until its end, and whether 03/04 is in March or in April is never guessed. Not here: what the local
-time is; the caller tells.
+A date without a time means the end of that day. Ambiguous dates such as 03/04 are rejected. The
+caller supplies the local time zone.
 """
 
 import re
@@ -14,31 +14,37 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 Local: TypeAlias = Callable[[datetime], datetime]
-"""Gives a time without an offset the one that it has at the caller's place."""
+"""A function that adds the caller's local UTC offset to a naive datetime."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _ISO_DAY: Final = re.compile(r"[0-9]{4}-?[0-9]{2}-?[0-9]{2}")
 _DAY: Final = re.compile(r"([0-9]{1,2})([./-])([0-9]{1,2})\2([0-9]{4})(?:[ T]+(.+))?")
 _YEAR_FIRST: Final = re.compile(r"([0-9]{4})([./])([0-9]{1,2})\2([0-9]{1,2})\.?")
 _MISTAKEN: Final = range(36_526, 2_600_000_000)
-"""Numbers that are rather a spreadsheet's count of days (from the year 2000 on), a day such as 20270331, or seconds since 1970."""
+"""Numbers that are probably not Unix milliseconds, but a spreadsheet serial date (from 2000 on), a
+date such as 20270331, or Unix seconds.
+"""
 _END_OF_DAY: Final = time(23, 59, 59, 999_000)
 
 
 def moment_ms(text: str, local: Local | None = None) -> int:
-    """Return milliseconds since 1970 from such a number, or from a day or time: 2027-03-31, 31.03.2027 16:00, 2027-03-31T16:00:00+01:00.
-    Raises `Refused` for what can be read in two ways."""
+    """Parse a date, a time or a Unix timestamp in milliseconds, and return Unix milliseconds.
+
+    Accepts forms such as 2027-03-31, 31.03.2027 16:00 and 2027-03-31T16:00:00+01:00. Raises
+    `Refused` if the text is invalid or ambiguous.
+    """
     if text.isascii() and text.isdigit():
         value = int(text)
         if value in _MISTAKEN:
             raise _refused(
-                f"{text!r} counts milliseconds, so it is a time in January 1970: if it is a date, write it as in 2027-03-31"
+                f"{text!r} would be read as milliseconds, a time in January 1970: if it is a "
+                "date, write it like 2027-03-31"
             )
     else:
         moment = _moment(text)
         if moment.tzinfo is None:
             if local is None:
-                raise _refused(f"{text!r} lacks its offset from UTC: add Z or +01:00")
+                raise _refused(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
             moment = local(moment)
         value = (moment - _EPOCH) // timedelta(milliseconds=1)
     if not 1 <= value <= bounds.TIME_MS_MAX:
@@ -56,7 +62,9 @@ def _moment(text: str) -> datetime:
 
 
 def _with_year_first(text: str) -> str:
-    """Return 31.3.2027 as 2027-03-31, and anything else as it is. With slashes or dashes the month may stand first."""
+    """Convert a date such as 31.3.2027 to 2027-03-31, and return other text unchanged. With slashes
+    or dashes, the month may come first.
+    """
     if found := _YEAR_FIRST.fullmatch(text):  # as in East Asia and Hungary
         return f"{found[1]}-{int(found[3]):02}-{int(found[4]):02}"
     found = _DAY.fullmatch(text)
@@ -66,7 +74,7 @@ def _with_year_first(text: str) -> str:
     if found[2] != ".":
         if day != month and day <= 12 and month <= 12:
             readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
-            raise _refused(f"{text!r} may be {readings}: write it in that way")
+            raise _refused(f"{text!r} may be {readings}: write it in one of these forms")
         if month > 12:
             day, month = month, day
     return f"{year}-{month:02}-{day:02}" + (f"T{found[5]}" if found[5] else "")

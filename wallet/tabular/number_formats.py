@@ -1,8 +1,9 @@
-"""Tells what people see of a number in a workbook's cell: its format may round it, count in thousands or show no number at all.
+"""Computes how a workbook cell displays a number. A format can round it, scale it by thousands or
+hide it.
 
-The codes are those of ECMA-376 part 1, section 18.8.31, with the grammar of [MS-XLS] 2.4.126. Only plain numbers are written out; for
-fractions, powers of ten and the like the answer is that the cell shows no plain number. The packages that write out every code
-compute with floats, which is not good enough for amounts.
+Format codes follow ECMA-376 part 1, section 18.8.31, with the grammar of [MS-XLS] 2.4.126. Only
+plain numbers are rendered; fractions, scientific notation and similar formats are reported as not
+plain. Libraries that render every format use floats, which are not precise enough for amounts.
 """
 
 import re
@@ -13,23 +14,27 @@ from functools import lru_cache
 from typing import Final
 
 DIGITS_MAX: Final = 15
-"""Digits of a number that a spreadsheet keeps."""
+"""Number of significant digits that a spreadsheet stores."""
 
 GENERAL: Final = "General"
 GENERAL_WIDTH: Final = 11
-"""Characters that the format General shows at most, the point included; a longer number is rounded, or shown as a power of ten."""
+"""Maximum width of the General format, including the decimal point. Longer numbers are rounded or
+shown in scientific notation.
+"""
 
 BUILT_IN: Final = {
     0: GENERAL, 1: "0", 2: "0.00", 3: "#,##0", 4: "#,##0.00", 9: "0%", 10: "0.00%", 11: "0.00E+00", 12: "# ?/?", 13: "# ??/??",
     37: "#,##0;(#,##0)", 38: "#,##0;(#,##0)", 39: "#,##0.00;(#,##0.00)", 40: "#,##0.00;(#,##0.00)",
     41: "#,##0", 42: "#,##0", 43: "#,##0.00", 44: "#,##0.00", 48: "##0.0E+0", 49: "@",
 }  # fmt: skip
-"""The codes that a workbook names by number alone (section 18.8.30). 5 to 8, 42 and 44 add the currency of the country in which the file is
-opened, so none is told."""
+"""Built-in format codes by id (section 18.8.30).
+
+Formats 5 to 8, 42 and 44 show the currency of the viewer's locale, so their symbol is omitted here.
+"""
 BUILT_IN.update({5: "#,##0", 6: "#,##0", 7: "#,##0.00", 8: "#,##0.00"})
 
 DATES: Final = frozenset((*range(14, 23), *range(27, 37), *range(45, 48), *range(50, 59)))
-"""Numbers of built-in formats that show a date or a time."""
+"""Ids of the built-in date and time formats."""
 
 _ROUNDED: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
 _WIDE: Final = Context(prec=60, rounding=ROUND_HALF_UP)
@@ -38,43 +43,47 @@ _TOKEN: Final = re.compile(
     r'"([^"]*)"?|\\(.)|_.|\*.|\[\$([^\]-]*)[^\]]*\]|\[([^\]]*)\]|(General|E[+-])|(.)',
     re.IGNORECASE | re.DOTALL,
 )
-"""Quoted text, an escaped character, a blank of some width, a filling, a currency, a condition or colour, a word, anything else."""
+"""Matches one token of a format code: quoted text, an escaped character, padding, a fill, a
+currency, a condition or colour, a keyword, or any other character.
+"""
 
 _CONDITION: Final = re.compile(r"(<=|>=|<>|<|>|=)\s*(-?[0-9.]+)")
 _ELAPSED: Final = re.compile(r"h+|m+|s+", re.IGNORECASE)
 _PLACES: Final = re.compile(r"[#0?,]*(\.[#0?,]*)?")
 _SEPARATORS: Final = " \u00a0\u202f'’"
-"""Literal characters that may stand between digits without changing the number."""
+"""Literal characters that can appear between digits without changing the number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """What a cell shows of its number."""
+    """The displayed form of a numeric cell."""
 
     text: str
-    """With a decimal point and without separators of thousands, whatever the country."""
+    """The displayed text, normalized to a decimal point and no thousands separators."""
     number: Decimal | None
-    """What its digits say; None if they are no plain number."""
+    """The displayed value, or None if it is not a plain number."""
     beside: str = ""
-    """What stands beside the digits, such as a currency."""
+    """Text displayed next to the digits, such as a currency symbol."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Section:
-    """One of up to four parts of a code: for positive numbers, for negative ones, for zero, for texts."""
+    """One of the up to four sections of a format code: for positive numbers, negative numbers, zero
+    and text.
+    """
 
     before: str = ""
     after: str = ""
     places: str = ""
-    """The digits' placeholders, with commas and the point."""
+    """The digit placeholders, including commas and the decimal point."""
     condition: tuple[str, Decimal] | None = None
     is_general: bool = False
     is_plain: bool = True
-    """False for fractions, powers of ten and digits with other text between them."""
+    """False for fractions, scientific notation, and digits interleaved with other text."""
 
 
 def shown(value: Decimal, code: str) -> Shown:
-    """Return what a cell with this format code shows of a number."""
+    """Return how a cell with the format `code` displays `value`."""
     value = _ROUNDED.plus(value)
     section = _section_for(value, _sections(code))
     if section is None:
@@ -93,7 +102,7 @@ def shown(value: Decimal, code: str) -> Shown:
 
 
 def is_date(code: str) -> bool:
-    """Return whether a format code shows a date or a time."""
+    """Return whether a format code displays a date or time."""
     for _, _, _, bracket, word, other in _TOKEN.findall(code):
         if _ELAPSED.fullmatch(bracket) or (not word and other and other in "dmyhsDMYHS"):
             return True
@@ -124,7 +133,9 @@ def _rounded(value: Decimal, places: int) -> Decimal:
 
 
 def _section_for(value: Decimal, sections: tuple[_Section, ...]) -> _Section | None:
-    """Return the section that is used for a number; None if no condition holds, which shows as ####."""
+    """Return the format section that applies to `value`, or None if no condition matches (displayed
+    as ####).
+    """
     if any(each.condition for each in sections):
         holding = (each for each in sections[:3] if _holds(value, each.condition))
         return next(holding, None)
@@ -147,7 +158,7 @@ def _sections(code: str) -> tuple[_Section, ...]:
 
 
 def _split(code: str) -> Iterator[list[tuple[str, ...]]]:
-    """Yield each section's tokens, as the groups of `_TOKEN`."""
+    """Yield the tokens of each section of a format code, as `_TOKEN` groups."""
     tokens: list[tuple[str, ...]] = []
     for groups in _TOKEN.findall(code):
         if groups[-1] == ";":

@@ -1,7 +1,9 @@
-"""Reads spreadsheets of LibreOffice and similar programs (ods, OpenDocument 1.3 part 3): each visible sheet becomes a table of texts.
+"""Reads OpenDocument spreadsheets (.ods, OpenDocument 1.3 part 3) as one table of text per visible
+sheet.
 
-Such a file says both what a cell holds and what it shows. Decided here: how the shown text is read, since its decimal sign is that of the
-country in which it was saved. Not here: what the cells mean (`payment_file`).
+The file stores both the value and the displayed text of each cell. The displayed text uses the
+decimal separator of the locale in which it was saved, which this module infers. `payment_file`
+interprets the cells.
 """
 
 import re
@@ -17,10 +19,10 @@ from tallystick.wallet.tabular.xlsx_reader import COLUMNS_MAX
 from tallystick.wallet.tabular.zip_parts import BROKEN, no_workbook, read
 
 KIND: Final = b"application/vnd.oasis.opendocument.spreadsheet"
-"""What the part `mimetype` begins with, also in templates."""
+"""Prefix of the `mimetype` part in spreadsheets and spreadsheet templates."""
 
 ROWS_MAX: Final = 2**20
-"""As many as a sheet has."""
+"""Maximum number of rows in a sheet."""
 
 _HIDDEN: Final = ("collapse", "filter")
 _ASIDE: Final = (
@@ -34,13 +36,13 @@ _ASIDE: Final = (
     "line",
     "g",
 )
-"""Elements with texts that are not the cell's: comments and drawings."""
+"""Elements whose text is not cell content, such as comments and drawings."""
 
 _WRITTEN: Final = re.compile(r"([^\d]*?)(-?\d(?:[\d.,\s'’]*\d)?)([^\d]*)")
 
 
 _StyleKey = tuple[str, str]
-"""A style's family and name. The default style of a family has an empty name."""
+"""A style's family and name. A family's default style has an empty name."""
 _CELL_FAMILY: Final = "table-cell"
 
 
@@ -48,7 +50,7 @@ _CELL_FAMILY: Final = "table-cell"
 class _Style:
     parent: str = ""
     struck: bool | None = None
-    """None: as the parent."""
+    """Whether text is struck through, or None to inherit from the parent style."""
     is_shown: bool = True
 
 
@@ -58,11 +60,13 @@ class _Cell:
     texts: list[str] = field(default_factory=list)
     paragraphs: int = 0
     struck: bool = False
-    """True if a paragraph or a span in the cell is struck out."""
+    """Whether any paragraph or span in the cell is struck through."""
 
 
 class _Sheets:
-    """Hears of the document, and collects the rows of one sheet, or the names of all."""
+    """XML event handler that collects the names of all sheets and, optionally, the rows of one
+    sheet.
+    """
 
     def __init__(self, wanted: int = -1, styles: dict[_StyleKey, _Style] | None = None) -> None:
         self.styles = {} if styles is None else styles
@@ -128,7 +132,7 @@ class _Sheets:
         if self._aside:
             self._aside -= 1
         elif name in ("style", "default-style"):
-            self._style = _Style()  # number styles and list styles have text properties, too
+            self._style = _Style()  # number and list styles also have text properties
         elif len(self.names) - 1 != self._wanted:
             return
         elif name in ("table-cell", "covered-table-cell") and self._cell is not None:
@@ -165,12 +169,14 @@ class _Sheets:
         self._number += count
 
     def _cell_style(self, cell: _Cell, column: int) -> str:
-        """Return the name of the cell's own style, else its row's default, else its column's."""
+        """Return a cell's style name, falling back to the default of its row and then of its
+        column.
+        """
         of_column = self._column_styles[column] if column < len(self._column_styles) else ""
         return cell.said.get("style-name") or self._row.get("default-cell-style-name") or of_column
 
     def _is_struck(self, family: str, name: str) -> bool:
-        for _ in range(20):  # a style has a few ancestors
+        for _ in range(20):  # limits the inheritance depth
             style = self.styles.get((family, name), _Style())
             if style.struck is not None or not name:
                 return bool(style.struck)
@@ -180,7 +186,7 @@ class _Sheets:
 
 @dataclass(frozen=True, slots=True)
 class OpenSheet:
-    """One sheet, read as a table."""
+    """One sheet of an OpenDocument spreadsheet, as a `Table`."""
 
     packed: ZipFile
     place: int
@@ -190,7 +196,9 @@ class OpenSheet:
     is_grid: bool = True
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the rows: see `Table`. A line break in a cell cannot reach other rows here."""
+        """Yield the sheet's rows, as specified by `Table`. `one_line` is ignored because cells
+        cannot span rows.
+        """
         sheet = _Sheets(self.place, dict(self.styles))
         try:
             for _ in read(self.packed, "content.xml", sheet):
@@ -201,7 +209,7 @@ class OpenSheet:
 
 
 def is_open_document(packed: ZipFile) -> bool:
-    """Return whether the zip file is a spreadsheet of OpenDocument."""
+    """Return whether a zip file is an OpenDocument spreadsheet."""
     try:
         return packed.read("mimetype").startswith(KIND)
     except BROKEN:
@@ -209,7 +217,9 @@ def is_open_document(packed: ZipFile) -> bool:
 
 
 def open_sheets(packed: ZipFile) -> list[OpenSheet]:
-    """Return the visible sheets, in their order. Raises `Refused` if the file is damaged or has a password."""
+    """Return the visible sheets in order. Raises `Refused` if the file is corrupt or
+    password-protected.
+    """
     said = _Sheets()
     try:
         for part in ("styles.xml", "content.xml"):
@@ -230,7 +240,7 @@ def _count(said: Mapping[str, str], name: str) -> int:
 
 
 def _read(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
-    """Return a cell's text as people see it, its kind (None for text), and its number."""
+    """Return a cell's displayed text, its kind (None for text) and its numeric value."""
     text, said = "".join(cell.texts), cell.said
     match said.get("value-type", ""):
         case "float" | "currency" | "percentage":
@@ -253,7 +263,7 @@ def _number(value: str, text: str) -> tuple[str, Kind | None, Number | None]:
     if not held.is_finite() or abs(held.adjusted()) > 32:
         return text, Kind.FORMATTED, None
     number = Number(held, seen=_seen(held, text))
-    if text.isascii() and text.isdigit() and int(text) == held:  # also 0001 for 1
+    if text.isascii() and text.isdigit() and int(text) == held:  # includes 0001 for 1
         return text, Kind.NUMBER, number
     digits = f"{held:f}"
     is_same = text.replace(",", ".") == digits
@@ -261,8 +271,11 @@ def _number(value: str, text: str) -> tuple[str, Kind | None, Number | None]:
 
 
 def _seen(held: Decimal, text: str) -> Shown:
-    """Return what the shown text says. Whether its last separator begins the decimals or the thousands tells what the cell holds; if neither
-    goes with that, the cell shows another number."""
+    """Parse a cell's displayed text as a number.
+
+    The stored value determines whether the last separator is a decimal or a thousands separator. If
+    neither reading matches, the cell displays a different number.
+    """
     written = _WRITTEN.fullmatch(text)
     if written is None:
         return Shown(text, None)
@@ -278,5 +291,5 @@ def _seen(held: Decimal, text: str) -> Shown:
 
 
 def _rounded(held: Decimal, like: Decimal) -> Decimal:
-    """The number with as many decimals as another one."""
+    """Round `held` to the same number of decimal places as `like`."""
     return held.quantize(like, rounding=ROUND_HALF_UP)

@@ -1,8 +1,7 @@
-"""Defines a table, whichever kind of file it came from: rows of cells, each cell a text and what the file says about
-it.
+"""Table and row types shared by the CSV, xlsx and ods readers.
 
-Decided here: how a cell's text is freed of characters that spreadsheets add around it. Not here: what the cells mean
-(`payment_file`).
+A row holds the text of each cell and any metadata that the file provides. `bare` strips the
+characters that spreadsheets add around a value. `payment_file` interprets the cells.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -17,7 +16,7 @@ from tallystick.wallet.tabular.number_formats import Shown, shown
 
 
 class Kind(Enum):
-    """What a workbook says about a cell; text files say nothing."""
+    """The type of a non-text workbook cell. Text files have no cell types."""
 
     NUMBER = "a number that is shown as it is"
     FORMATTED = "a number that is shown in another way than its digits"
@@ -27,17 +26,17 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Number:
-    """A number in a workbook: what the cell holds, and how it is shown."""
+    """A numeric workbook cell: its stored value and how it is displayed."""
 
     held: Decimal
     code: str = ""
-    """Its number format."""
+    """The cell's number format code."""
     seen: Shown | None = None
-    """What the cell shows, where the file itself says it."""
+    """The displayed form, if the file stores it."""
 
     @property
     def shown(self) -> Shown:
-        """What people see."""
+        """The number as the spreadsheet displays it."""
         return self.seen or shown(self.held, self.code)
 
 
@@ -48,22 +47,22 @@ _AROUND: Final = "".join(sorted(INVISIBLE_CHARACTERS | BIDI_CONTROLS))
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One row of a table. `number` counts the file's lines (or the sheet's rows) from 1."""
+    """One row of a table. `number` is the 1-based line or row number."""
 
     number: int
     cells: Sequence[str]
     kinds: Mapping[int, Kind] = field(default_factory=lambda: _NOTHING)
-    """Kinds of cells by their position in `cells`; a cell that is missing here is text."""
+    """Cell types by position in `cells`. Cells that are not listed are text."""
     fault: str = ""
-    """Why the line could not be split into cells; empty if it could."""
+    """Error message if the line could not be split into cells, otherwise empty."""
     hidden: bool = False
-    """True if the row is not visible in the sheet, because it is hidden or filtered out."""
+    """Whether the row is hidden or filtered out."""
     hidden_cells: frozenset[int] = frozenset()
     """Positions of cells in hidden columns."""
     numbers: Mapping[int, Number] = field(default_factory=lambda: _NO_NUMBERS)
-    """The numbers of cells that hold one, by position."""
+    """The values of numeric cells, by position."""
     struck_cells: frozenset[int] = frozenset()
-    """Positions of cells whose text is struck out, all of it or a part."""
+    """Positions of cells whose text is wholly or partly struck through."""
 
     @property
     def is_blank(self) -> bool:
@@ -71,33 +70,40 @@ class Row:
 
 
 class Table(Protocol):
-    """A file read as a table in one possible way."""
+    """A worksheet, or a text file parsed with one particular separator."""
 
     @property
     def name(self) -> str:
-        """The sheet's name; empty for a text file."""
+        """The sheet's name, or an empty string for a text file."""
         ...
 
     @property
     def shows_points(self) -> bool:
-        """True if a point in a number is a decimal point here, unless other numbers show the contrary."""
+        """Whether a point in a number is assumed to be a decimal point, unless other numbers
+        contradict this.
+        """
         ...
 
     @property
     def is_grid(self) -> bool:
-        """True for a sheet, where a row without its last cells simply has empty ones there; in a text file the wrong
-        number of cells is a fault."""
+        """Whether the table is a worksheet, in which missing trailing cells are empty. In a text
+        file, a wrong cell count is an error.
+        """
         ...
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield all rows that are not blank, from the first. `one_line` holds positions of cells in which
-        a line break together with a separator indicates a missing quote."""
+        """Yield all non-blank rows in order.
+
+        In cells at the `one_line` positions, a line break together with a separator indicates a
+        missing quote.
+        """
         ...
 
 
 def bare(cell: str) -> str:
-    """Return a cell's text as it was meant: without blanks around it, and without the signs that keep a spreadsheet
-    from changing it (`="0001"`, or an apostrophe in front)."""
+    """Strip a cell's text of surrounding whitespace and of the escapes that keep a spreadsheet from
+    converting it (`="0001"` or a leading apostrophe).
+    """
     text = cell.strip()
     if text.isalnum():
         return text

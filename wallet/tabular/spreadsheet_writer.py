@@ -1,7 +1,9 @@
-"""Writes what people open in a spreadsheet: texts for CSV that never become formulas, and a small workbook (xlsx, ECMA-376 part 1).
+"""Writes spreadsheet output: CSV text escaped against formula injection, and small xlsx workbooks
+(ECMA-376 part 1).
 
-A workbook needs no guessing, whatever the country: a text stays the text that it is, and an amount is a number. It is written here by
-hand, since a wallet has no package for it. Not here: the long tables of the books (`services.books.spreadsheets`).
+Unlike CSV, a workbook preserves text and numbers in every locale. The XML is written directly
+because the wallet does not depend on an xlsx library. The books service has its own writer for
+large tables.
 """
 
 import io
@@ -16,22 +18,23 @@ from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 from tallystick.wallet.tabular.rows import letters_of
 
 Cell: TypeAlias = str | int | Decimal
-"""A `Decimal` is shown with all the decimals that it has."""
+"""A cell value. A `Decimal` is displayed with all of its decimal places."""
 
 _BEGINS: Final = r"(^|[;,|\t\r\n\"])"
 _FORMULA: Final = r"(?=[\s\"]*[=+\-@\N{FULLWIDTH EQUALS SIGN}\N{FULLWIDTH PLUS SIGN}\N{FULLWIDTH HYPHEN-MINUS}\N{FULLWIDTH COMMERCIAL AT}\t\r])"
 _RUNS: Final = re.compile(_BEGINS + _FORMULA)
-"""Where a cell may begin that a spreadsheet runs (OWASP, CSV injection): at the text's own beginning, and behind whatever separates columns in
-some country."""
+"""Matches where a formula could start (OWASP, CSV injection): at the start of the text, or after
+any character that separates columns in some locale.
+"""
 _GUARDED: Final = re.compile(f"{_BEGINS}'{_FORMULA}")
 _NOT_IN_XML: Final = re.compile(
     r"[\x00-\x08\x0b-\x1f\ud800-\udfff\ufffe\uffff]|_(?=x[0-9A-Fa-f]{4}_)"
 )
 
 _PLACES_MAX: Final = 18
-"""Decimals for which the workbook has a format."""
+"""Maximum number of decimal places for which the workbook defines a format."""
 _OWN_FORMATS: Final = 164
-"""The first number of a format that is not built in."""
+"""The first id available for custom number formats."""
 _SCHEMAS: Final = "http://schemas.openxmlformats.org"
 _MAIN: Final = f'xmlns="{_SCHEMAS}/spreadsheetml/2006/main"'
 _RELATED: Final = f"{_SCHEMAS}/officeDocument/2006/relationships"
@@ -39,17 +42,21 @@ _TYPE: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml"
 
 
 def guarded(text: str) -> str:
-    """Return a text for CSV, with an apostrophe before each part that a spreadsheet would run as a formula, however it separates columns."""
+    """Escape text for CSV by inserting an apostrophe wherever a spreadsheet could start a formula,
+    under any column separator.
+    """
     return _RUNS.sub(r"\1'", text)
 
 
 def unguarded(text: str) -> str:
-    """Return the text without the apostrophes that `guarded` has added."""
+    """Remove the apostrophes that `guarded` inserted."""
     return _GUARDED.sub(r"\1", text)
 
 
 def workbook_of(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cell]]) -> bytes:
-    """Return a workbook with one sheet of this name, whose first row stays in view. `widths`: of its columns, in characters."""
+    """Build an xlsx file with one sheet called `name` and a frozen header row. `widths` are the
+    column widths in characters.
+    """
     parts = {
         "[Content_Types].xml": (
             f'<Types xmlns="{_SCHEMAS}/package/2006/content-types">'
@@ -86,7 +93,7 @@ def _relations(**targets: str) -> str:
 
 
 def _styles() -> str:
-    """Return the styles: number 0 is the plain one, number n + 1 shows n decimals."""
+    """Return the styles XML. Style 0 is the default, and style n + 1 displays n decimal places."""
     codes = [f"#,##0.{'0' * places}".rstrip(".") for places in range(_PLACES_MAX + 1)]
     numbered = list(enumerate(codes, _OWN_FORMATS))
     formats = "".join(f'<numFmt numFmtId="{at}" formatCode="{code}"/>' for at, code in numbered)
@@ -119,7 +126,9 @@ def _sheet(widths: Sequence[int], rows: Iterable[Sequence[Cell]]) -> str:
 
 
 def _cell(place: str, cell: Cell) -> str:
-    """Return a cell's element. An amount with more digits than a spreadsheet keeps is written as text, so that none of them changes."""
+    """Return the XML for one cell. An amount with more digits than a spreadsheet stores is written
+    as text, so that it stays exact.
+    """
     if isinstance(cell, int):
         return f'<c r="{place}"><v>{cell}</v></c>'
     if isinstance(cell, Decimal):

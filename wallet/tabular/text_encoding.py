@@ -1,6 +1,6 @@
-"""Text files as people's systems save them: with a byte-order mark, as UTF-16, with the line ends of Windows.
+"""Decodes text files that may have a byte order mark, UTF-16 encoding or Windows line endings.
 
-A mark in front of JSON is not part of it (RFC 8259, section 8.1, lets a reader ignore it).
+A byte order mark before JSON is ignored, as RFC 8259, section 8.1 permits.
 """
 
 from typing import Final
@@ -10,11 +10,13 @@ _MARKS: Final = (
     (b"\xff\xfe", "utf-16-le"),
     (b"\xfe\xff", "utf-16-be"),
 )
-"""What a file begins with → how the rest is written."""
+"""Byte order marks and the encodings that they indicate."""
 
 
 def utf8_of(content: bytes) -> bytes:
-    """The file's text as plain UTF-8, without a mark. What is not text in any of these ways comes back as it is."""
+    """Convert file contents to UTF-8 without a byte order mark. Content that has no mark or cannot
+    be decoded is returned unchanged.
+    """
     for mark, encoding in _MARKS:
         if content.startswith(mark):
             try:
@@ -25,7 +27,9 @@ def utf8_of(content: bytes) -> bytes:
 
 
 def secret_in(content: bytes) -> str:
-    """The first line of a password's or token's file. Bytes that are not UTF-8 are read as Windows' western code page."""
+    """Return the first line of a password or token file. Content that is not valid UTF-8 is decoded
+    as Windows-1252.
+    """
     plain = utf8_of(content)
     try:
         text = plain.decode()

@@ -1,9 +1,9 @@
-"""Reads workbooks of Excel and similar programs (xlsx, ECMA-376 part 1, chapter 18): each visible sheet becomes a table
-of texts.
+"""Reads Excel workbooks (.xlsx, ECMA-376 part 1, chapter 18) as one table of text per visible
+sheet.
 
-Decided here: the text of a cell. A number is written as the sheet stores it, with the leading zeros that its format
-shows. If it is shown differently from what is stored, it is marked, since an id must be the one that people see.
-Only the parts with sheets, texts and formats are read. Not here: what a number's format shows (`wallet.tabular.number_formats`).
+A number is converted to text as stored, plus any leading zeros that its format displays. A number
+that is displayed differently is flagged, because an id must match what the user sees. Only the
+sheet, string and style parts are read. `number_formats` evaluates format codes.
 """
 
 import re
@@ -21,10 +21,10 @@ from tallystick.wallet.tabular.zip_parts import BROKEN, elements, no_workbook
 
 ZIP: Final = b"PK\x03\x04"
 OLD_OR_LOCKED: Final = b"\xd0\xcf\x11\xe0"
-"""First bytes of workbooks from before 2007, and of all that have a password."""
+"""File signature of pre-2007 workbooks and of all password-protected workbooks."""
 
 COLUMNS_MAX: Final = 64
-"""Columns further to the right are not read."""
+"""Maximum number of columns read. Further columns are ignored."""
 
 _ROUNDED: Final = Context(prec=DIGITS_MAX)
 _SHOWN_AS_HELD: Final = (GENERAL, "0", "@")
@@ -39,41 +39,44 @@ _DATE: Final = "date"
 
 @dataclass(frozen=True, slots=True)
 class _Style:
-    """How a cell looks."""
+    """The relevant parts of a cell's style."""
 
     code: str = GENERAL
-    """Its number format, or "date"."""
+    """The number format code, or "date"."""
     struck: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class _Book:
-    """What all sheets of a workbook share."""
+    """Data shared by all sheets of a workbook."""
 
     packed: ZipFile
     texts: Sequence[str]
     struck_texts: frozenset[int]
-    """Which of the texts are struck out, at least in part."""
+    """Indexes of the shared strings that are wholly or partly struck through."""
     styles: Sequence[_Style]
     day_zero: datetime
     is_stale: bool
-    """True if formulas are to be computed anew when the file is opened: their results in the file may not be what people see."""
+    """Whether formulas are recalculated on opening, in which case their stored results may differ
+    from what the user sees.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class SheetTable:
-    """One sheet of a workbook, read as a table."""
+    """One sheet of an xlsx workbook, as a `Table`."""
 
     book: _Book
     part: str
     name: str
     shows_points: bool = False
-    """False: number cells always have a decimal point, and text cells may come from anywhere."""
+    """Always False: numeric cells are unambiguous, and text cells can use any locale."""
     is_grid: bool = True
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the rows: see `Table`. `one_line` has no effect, since a line break in a cell cannot reach other
-        rows here."""
+        """Yield the sheet's rows, as specified by `Table`. `one_line` is ignored because cells
+        cannot span rows.
+        """
         try:
             for row in _rows(self.book, self.part):
                 if not row.is_blank:
@@ -83,7 +86,7 @@ class SheetTable:
 
 
 def sheet_tables(packed: ZipFile) -> list[SheetTable]:
-    """Return the visible sheets, in their order. Raises `Refused` if the file is not a workbook."""
+    """Return the visible sheets in order. Raises `Refused` if the file is not a workbook."""
     try:
         (main,) = _related(packed, "", "officeDocument").values()
         texts = [each for part in _related(packed, main, "sharedStrings").values() for each in _texts(packed, part)]  # fmt: skip
@@ -111,7 +114,7 @@ def sheet_tables(packed: ZipFile) -> list[SheetTable]:
 
 
 def _related(packed: ZipFile, part: str, kind: str) -> dict[str, str]:
-    """Return the parts of one kind to which a part refers: id → path."""
+    """Return the paths of the parts of type `kind` that `part` refers to, by relationship id."""
     folder, _, name = part.rpartition("/")
     return {
         said["Id"]: normpath(join("/", folder, said["Target"])).lstrip("/")
@@ -121,14 +124,15 @@ def _related(packed: ZipFile, part: str, kind: str) -> dict[str, str]:
 
 
 def _texts(packed: ZipFile, part: str) -> Iterator[tuple[str, bool]]:
-    """Yield the texts to which cells refer by number, each with whether it is struck out. A text may consist of pieces with different
-    formats."""
+    """Yield each shared string and whether it is struck through. A string may consist of several
+    differently formatted runs.
+    """
     pieces: list[str] = []
     struck = False
     for name, said, text in elements(packed, part):
         if name == "t":
             pieces.append(text)
-        elif name == "rPh":  # the pronunciation of Japanese text
+        elif name == "rPh":  # phonetic guide for Japanese text
             pieces.pop()
         elif name == "strike":
             struck = struck or _is_on(said)
@@ -147,7 +151,7 @@ def _unescaped(text: str) -> str:
 
 
 def _styles(packed: ZipFile, part: str) -> list[_Style]:
-    """Return the cell styles, by number."""
+    """Return the cell styles in index order."""
     codes: dict[int, str] = {}
     struck_fonts: list[bool] = []
     styles: list[Mapping[str, str]] = []
@@ -174,7 +178,7 @@ def _style(said: Mapping[str, str], codes: Mapping[int, str], struck: Sequence[b
     code = codes.get(number) or BUILT_IN.get(number, "")
     if number in DATES or (code and is_date(code)):
         code = _DATE
-    # A number that nobody defines shows as Excel pleases: no plain number then.
+    # The display of an undefined format id is unpredictable, so treat it as not a plain number.
     return _Style(code or ";", font < len(struck) and struck[font])
 
 
@@ -221,8 +225,8 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
             width = max(cells, default=-1) + 1
             texts = [cells.get(each, "") for each in range(width)]
             is_hidden = said.get("hidden") in _TRUE
-            # LibreOffice shows a cell without a style in the style of its row or column, and Excel
-            # does not. A cell that either of them strikes out must not be paid.
+            # LibreOffice applies the row or column style to an unstyled cell, but Excel does not. A
+            # cell that is struck through in either program must not be paid.
             is_row_struck = said.get("customFormat") in _TRUE and _style_at(book, said, "s").struck
             struck |= unstyled if is_row_struck else unstyled & struck_columns
             unstyled.clear()
@@ -236,7 +240,7 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
 
 
 def _columns(col: Mapping[str, str]) -> set[int]:
-    """Return the positions, counted from 0, that a `col` element describes."""
+    """Return the 0-based column positions that a `col` element covers."""
     return set(range(max(int(col["min"]), 1) - 1, min(int(col["max"]), COLUMNS_MAX)))
 
 
@@ -247,7 +251,7 @@ def _style_at(book: _Book, attributes: Mapping[str, str], name: str) -> _Style:
 
 
 def _place(reference: str) -> int:
-    """Return the column of a reference such as "AB12", counted from 1."""
+    """Return the 1-based column number of a cell reference such as "AB12"."""
     place = 0
     for letter in reference:
         if not letter.isalpha():
@@ -259,9 +263,9 @@ def _place(reference: str) -> int:
 @dataclass(frozen=True, slots=True)
 class _Cell:
     text: str
-    """As people see it."""
+    """The cell's content as text."""
     kind: Kind | None = None
-    """None for text."""
+    """The cell's type, or None for text."""
     number: Number | None = None
     struck: bool = False
 
@@ -285,7 +289,7 @@ def _cell(book: _Book, said: Mapping[str, str], value: str) -> _Cell:
 
 
 def _number(book: _Book, value: str, style: _Style) -> _Cell:
-    """Return the digits of a number, and whether its format shows it differently."""
+    """Convert a numeric cell to text, and flag it if its format displays it differently."""
     try:
         held = Decimal(value)
     except InvalidOperation:
@@ -303,7 +307,7 @@ def _number(book: _Book, value: str, style: _Style) -> _Cell:
 
 
 def _date(days: Decimal, day_zero: datetime) -> str:
-    """Return the day, or the day and the time, as ISO 8601 writes them."""
+    """Convert a spreadsheet serial date to an ISO 8601 date, or date and time."""
     try:
         moment = day_zero + timedelta(seconds=round(days * 86_400))
     except OverflowError:

@@ -1,6 +1,7 @@
-"""Reads the XML parts of a workbook, which is a zip file (ECMA-376 part 2; OpenDocument 1.3 part 2), as a stream and within bounds.
+"""Streams the XML parts of a zipped workbook (ECMA-376 part 2; OpenDocument 1.3 part 2), with
+limits on size and nesting.
 
-Document type declarations are refused, so entities cannot expand.
+Document type declarations are rejected to prevent entity expansion attacks.
 """
 
 import zlib
@@ -16,22 +17,28 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
 UNPACKED_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Unpacked size of all parts together. A sheet with the largest number of payments needs half of it."""
+"""Maximum total uncompressed size. A sheet with the maximum number of payments needs about half of
+this.
+"""
 
 ELEMENTS_MAX: Final = 8_000_000
-"""Elements in one part. Such a sheet has 2 million, and each takes a microsecond."""
+"""Maximum number of XML elements in one part. The largest payment sheet has 2 million, and each
+takes about a microsecond to parse.
+"""
 
 DEPTH_MAX: Final = 64
-"""Nesting of elements; a workbook has 10 levels."""
+"""Maximum XML nesting depth. A typical workbook has 10 levels."""
 
 _CHUNK_BYTES: Final = 64 * 1024
 
 BROKEN: Final = (BadZipFile, zlib.error, ExpatError, EOFError, KeyError, IndexError, ValueError, OSError, RuntimeError)  # fmt: skip
-"""What the standard library raises for damaged, locked and foreign files."""
+"""Exceptions that the standard library raises for corrupt, encrypted or unsupported files."""
 
 
 class Hearer(Protocol):
-    """Hears of a part's elements, with names and attributes freed of their namespaces."""
+    """SAX-style handler for the XML events of a workbook part. Namespaces are stripped from element
+    and attribute names.
+    """
 
     def start(self, name: str, said: Mapping[str, str]) -> None: ...
 
@@ -64,9 +71,11 @@ def _normalized(name: str) -> str:
 
 
 def opened(content: bytes) -> ZipFile:
-    """Return the zip file. Raises `Refused` if it unpacks to too much, and one of `BROKEN` if it is none."""
+    """Open a workbook as a zip file. Raises `Refused` if it is too large uncompressed, or one of
+    `BROKEN` if it is not a zip file.
+    """
     packed = _Package(BytesIO(content))
-    # No part can unpack to more than the size given here: zipfile stops there.
+    # The declared sizes can be trusted, because zipfile stops decompressing at them.
     if sum(each.file_size for each in packed.infolist()) > UNPACKED_BYTES_MAX:
         raise refused(f"the workbook unpacks to more than {UNPACKED_BYTES_MAX} bytes: split it")
     return packed
@@ -78,12 +87,13 @@ def refused(sentence: str) -> Refused:
 
 def no_workbook() -> Refused:
     return refused(
-        "not a workbook of Excel (.xlsx) or LibreOffice (.ods), or a damaged one, or one with a password: save the sheet as CSV"
+        "not a workbook of Excel (.xlsx) or LibreOffice (.ods), or it is corrupt or "
+        "password-protected: save the sheet as CSV"
     )
 
 
 def read(packed: ZipFile, part: str, hearer: Hearer) -> Iterator[None]:
-    """Tell `hearer` of a part's elements, and yield after every chunk of the file."""
+    """Parse an XML part and pass its events to `hearer`, yielding after each chunk."""
     depth = count = 0
 
     def start(name: str, attributes: dict[str, str]) -> None:
@@ -119,7 +129,8 @@ def read(packed: ZipFile, part: str, hearer: Hearer) -> Iterator[None]:
 
 
 class _Ended:
-    """Collects elements when they end, except those inside an extension list (`extLst`).
+    """XML event handler that collects completed elements, except those inside an extension list
+    (`extLst`).
 
     Extensions reuse the names of standard elements in other namespaces, as `x15:workbookPr` does.
     """
@@ -144,7 +155,9 @@ class _Ended:
 
 
 def elements(packed: ZipFile, part: str) -> Iterator[tuple[str, Mapping[str, str], str]]:
-    """Yield every element of a part when it ends: its name, its attributes and its own text."""
+    """Yield the name, attributes and direct text of each element in an XML part, in the order of
+    the closing tags.
+    """
     hearer = _Ended()
     for _ in read(packed, part, hearer):
         yield from hearer.ended

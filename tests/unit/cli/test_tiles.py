@@ -116,7 +116,7 @@ def test_a_witness_cosigns_and_its_line_is_kept_and_verified(network: RealNetwor
     verify = ("checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json")
     code, said = run(*verify, "--witness", WITNESS_KEY.vkey())
     assert code == 0, said
-    assert "w.example/7 cosigned it at 1700000000 s" in said
+    assert "w.example/7 cosigned the note at 1700000000 s" in said
     stranger = NoteKey("w.example/8", WITNESS_KEY.key, COSIGNATURE_V1)
     code, said = run(*verify, "--witness", stranger.vkey())
     assert code == 1

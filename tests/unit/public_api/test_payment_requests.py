@@ -240,7 +240,7 @@ def test_a_command_gives_a_payment_back_once(network: RunningNetwork) -> None:
 async def test_a_donation_is_paid_as_often_as_somebody_likes(network: RunningNetwork) -> None:
     async with opened(network) as till:
         sticker = str(till.shop.request(None, "USD", "new-roof", several=True))
-        with pytest.raises(NotSent, match="say how much"):
+        with pytest.raises(NotSent, match="specify how much"):
             await till.customer.pay_request(sticker)
         for _ in range(2):
             given = await till.customer.pay_request(sticker, "2.00")
@@ -295,6 +295,6 @@ async def test_a_bank_that_replaces_its_keys_ends_the_badges_of_the_old_ones(
                     break
                 await asyncio.sleep(0.1)
             assert await customer.pay_request(new.request("1.00", "USD", "c"))
-            with pytest.raises(NotSent, match="its keys of today"):
+            with pytest.raises(NotSent, match="'s current keys"):
                 await customer.pay_request(stolen)
             assert (await customer.pay_request(paid)).settled_before  # type: ignore[union-attr]

@@ -216,6 +216,6 @@ def test_two_people_cannot_be_asked_for_where_only_the_bank_itself_decides() -> 
     fields: dict[str, Any] = {"account": PAYER, "present": None, "id": ID, "now_ms": NOW_MS}
     fields["two_above"] = {"USD": "5000.00"}
     for deciders in ([], [PAYER]):
-        with pytest.raises(Refused, match="an account beside its own"):
+        with pytest.raises(Refused, match="at least one reviewer besides"):
             hold_builder.appoint(NETWORK.terms, deciders=deciders, **fields)
     assert hold_builder.appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above

@@ -33,28 +33,34 @@ async def test_who_signs_reads_all_that_the_rule_says_and_whether_anybody_can_lo
     town = TownWallet(3)
     first = await planned(town, fraud_score="80 %")
     assert " ".join(first.sentences) == (
-        "Payments of EUR from accounts of tier 1 that may wait get a fraud score, for which nodes wait 50 ms. "
-        "A score of 80 % or more has a person look at the payment; without a score the payment passes, from the next block on. "
-        "Until now no score is asked for. No payment waits for its score until people_decide is set."
+        "Holdable payments of EUR from accounts of tier 1 get a fraud score, for which nodes wait 50 ms. "
+        "A score of 80 % or more holds the payment for review; without a score the payment passes, from the next block on. "
+        "Currently no score is requested. No payment is held because of its score until people_decide is set."
     )
     town.settle(first)
     said = str(await planned(town, high_score="note", no_score="wait", people_decide="900.00"))
-    assert "A score of 80 % or more is only noted; without a score a person has to look" in said
+    assert (
+        "A score of 80 % or more is only recorded; without a score the payment is held for review"
+        in said
+    )
     assert "Now: from 80 %: wait; no score within 50 ms: pass, since block 2." in said
-    assert "People decide up to 900.00 EUR; a larger payment does not wait for its score." in said
+    assert (
+        "Payments up to 900.00 EUR can be held for review; a larger payment is not held because of its score."
+        in said
+    )
 
 
 @pytest.mark.parametrize(
     ("fields", "cause"),
     [
-        ({"fraud_score": "100.01 %"}, "a share from 0 to 100 %"),
+        ({"fraud_score": "100.01 %"}, "a percentage from 0 to 100 %"),
         ({"fraud_score": "0.8"}, "may mean 80 % or 0.8 %"),
-        ({"fraud_score": "80 %", "high_score": "reject"}, "high_score is wait or note"),
-        ({"fraud_score": "80 %", "no_score": "note"}, "no_score is wait or pass"),
+        ({"fraud_score": "80 %", "high_score": "reject"}, "high_score must be wait or note"),
+        ({"fraud_score": "80 %", "no_score": "note"}, "no_score must be wait or pass"),
         ({"fraud_score": "80 %", "score_within": "51 ms"}, "0 to 50 whole milliseconds"),
         ({"fraud_score": "80 %", "score_within": "0.05 s"}, "0 to 50 whole milliseconds"),
-        ({"fraud_score": "off", "no_score": "wait"}, "nothing while fraud_score is off"),
-        ({"no_score": "wait"}, "no_score needs fraud_score"),
+        ({"fraud_score": "off", "no_score": "wait"}, "cannot be set when fraud_score is off"),
+        ({"no_score": "wait"}, "no_score requires fraud_score"),
     ],
 )
 async def test_what_cannot_be_meant_is_named(fields: dict[str, str], cause: str) -> None:

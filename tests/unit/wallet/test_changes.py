@@ -100,10 +100,10 @@ async def test_a_file_says_what_it_does_and_then_does_it(town: TownWallet, tmp_p
 async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: TownWallet) -> None:
     """No payment could come near it, so one of the two was misspelt: 1,000 for 1,000,000."""
     limit = {"asset": "EUR", "tier": "1", "one_payment": "750,000.00", "in_24_hours": "1,000.00"}
-    with pytest.raises(NotSent, match="one payment may be 750,000"):
+    with pytest.raises(NotSent, match="per-payment limit of 750,000"):
         await town.plan_change({"limit": [limit]})
     del limit["in_24_hours"]
-    assert "No payment above 10.00 EUR passes then, since that is the limit for 24 hours." in str(
+    assert "The 24-hour limit still rejects any payment above 10.00 EUR." in str(
         await town.plan_change({"limit": [limit]})
     )
     del limit["one_payment"]
@@ -173,12 +173,12 @@ async def test_tiers_assets_and_roles_change_by_the_names_of_banks(town: TownWal
     plan = await town.plan_change(as_mapping(text))
     alder, birch = town.play.root(ALDER).hex(), town.play.root(BIRCH).hex()
     assert plan.sentences == (
-        "KWD becomes an asset with 3 decimal places. Central bank issues it, at most 9,000,000.000 KWD in all.",
-        "Accounts of tier 3 may send at most 100.000 KWD in one payment, from the next block on. Until now no limit is set, so none of their payments passes.",
-        "Accounts of tier 3 may send at most 1,000.500 KWD within 24 hours, from the next block on. Until now no limit is set, so none of their payments passes.",
-        f"Account {bob.hex()} gets tier 3, and its limits, at once. Now it has tier 1.",
-        f"Alder's own account {alder} becomes compliance: it decides limits and tiers.",
-        f"Birch's own account {birch} becomes successor: it may take the governor's place after 10 days without a sign of life.",
+        "KWD becomes an asset with 3 decimal places. Central bank issues it, up to a supply cap of 9,000,000.000 KWD.",
+        "Accounts of tier 3 may send at most 100.000 KWD in one payment, from the next block on. Currently no limit is set, so all their payments are rejected.",
+        "Accounts of tier 3 may send at most 1,000.500 KWD within 24 hours, from the next block on. Currently no limit is set, so all their payments are rejected.",
+        f"Account {bob.hex()} moves to tier 3, whose limits apply immediately. Its current tier is 1.",
+        f"Alder's own account {alder} becomes compliance: it sets limits and tiers.",
+        f"Birch's own account {birch} becomes successor: it may replace the governor after 10 days without activity by the governor.",
     )
     assert town.settle(plan) == [0]
     assert ledger.accounts[bob].tier == 3
@@ -200,7 +200,7 @@ async def test_whoever_signs_reads_the_same_words_without_a_network(town: TownWa
     assert words[0] == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."  # fmt: skip
     empty = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
     assert list(sentences_of(empty, town.terms, Names(town.network.genesis))) == [
-        "Nothing changes: this is a sign of life of the governor."
+        "Nothing changes: this only shows that the governor is active."
     ]
 
 
@@ -238,11 +238,11 @@ async def test_a_file_means_the_same_however_it_was_saved(
 WRONG = {
     'asset = "USD"': "line 3: USD is not on this network (it has EUR, JPY)",
     'asset = "EUR': "line 3: a quotation mark is missing",
-    "asset = EUR": "line 3: a text stands between quotation marks",
+    "asset = EUR": "line 3: text values must be in quotation marks",
     'aset = "EUR"': "line 3: 'aset' is not a field of [[limit]] (did you mean asset?)",
     "": "line 2: [[limit]] needs asset",
-    'asset = "EUR"\nasset = "EUR"': "line 4: this field stands twice in one table",
-    'asset = "EUR"\nfrom_block = "Monday"': "line 4: from_block is a whole number, not 'Monday'",
+    'asset = "EUR"\nasset = "EUR"': "line 4: this field appears twice in the same table",
+    'asset = "EUR"\nfrom_block = "Monday"': "line 4: from_block must be a whole number, not 'Monday'",
     "asset =": "line 3: the value is missing",
 }
 
@@ -259,8 +259,8 @@ async def test_a_fault_names_its_line_and_its_cause(
 
 
 OTHER = {
-    "tier = 4": "line 2: tier is a whole number from 0 to 3, not '4'",
-    'one_payment = "1.250"': "line 3: '1.250' may mean 1250 or 1.250, and no other amount in the file tells",
+    "tier = 4": "line 2: tier must be a whole number from 0 to 3, not '4'",
+    'one_payment = "1.250"': "line 3: '1.250' may mean 1250 or 1.250, and no other amount in the file shows which",
     'one_payment = "-5"': "line 3: '-5' is not an amount",
     'one_payment = "0.001"': "line 3: '0.001' has more than 2 decimals",
 }
@@ -289,5 +289,5 @@ async def test_what_two_roles_decide_wants_two_files(town: TownWallet) -> None:
     given = '[[role]]\nrole = "compliance"\nholder = "Alder"'
     assert town.settle(await town.plan_change(as_mapping(given))) == [0]
     both = as_mapping(FILE + given)
-    with pytest.raises(NotSent, match="make two files"):
+    with pytest.raises(NotSent, match="split the file"):
         await town.plan_change(both)

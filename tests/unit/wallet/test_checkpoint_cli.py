@@ -81,7 +81,7 @@ def test_a_note_of_a_later_epoch_needs_the_document_that_leads_to_its_members(fo
     assert run(folder, "later.json").exit_code == 0
     done = run(folder, "later.note", "--by", str(folder / "later.json"))
     assert done.exit_code == 0, done.output
-    assert "members 0, 2, 101 signed tree size 300" in done.output
+    assert "validators 0, 2, 101 signed tree size 300" in done.output
     assert run(folder, "c.note", "--by", str(folder / "later.json")).exit_code == 1
 
 

@@ -162,7 +162,7 @@ def test_a_changed_line_under_a_used_id_is_a_fault(desk: Desk) -> None:
     done = desk.run("pay", "--file", str(path))
     assert done.exit_code == 2
     paid = f"line 2, column 1 (id): a already paid 4.00 USD to {desk.creditor} in block 1;"
-    assert f"{paid} under a new id 9.00 USD is paid as well" in done.stderr
+    assert f"{paid} a new id would pay 9.00 USD in addition" in done.stderr
     assert len(desk.node.asked) == 1
 
 
@@ -186,7 +186,7 @@ def test_a_spoilt_journal_stops_everything(desk: Desk) -> None:
     path.with_name("payments.csv.journal").write_bytes(b'{"raw":"abcd"}\n')
     done = desk.run("pay", "--file", str(path))
     assert done.exit_code == 2
-    assert "may pay twice" in done.stderr
+    assert "may be made twice" in done.stderr
     assert desk.node.asked == []
 
 
@@ -260,7 +260,7 @@ def test_an_absence_is_fetched_kept_and_verified_offline(desk: Desk) -> None:
     assert "never ordered, and never can be" in done.output
     assert desk.run(*asked, "-x", str(signed), "--out", str(out)).exit_code == 2  # it exists
     nothing = desk.run(*asked[:4], "00" * 32, "-x", str(signed))
-    assert (nothing.exit_code, "no transaction of this digest" in nothing.output) == (2, True)
+    assert (nothing.exit_code, "no transaction with this digest" in nothing.output) == (2, True)
     assert desk.run(*asked[:4], "zz", "-x", str(signed)).exit_code == 2
     assert desk.run(*asked[:4], "-x", str(signed)).exit_code == 0  # the file has one of this id
     later = encode(replace(lost, valid_until_ms=lost.valid_until_ms + 1)).hex()
@@ -294,7 +294,7 @@ def test_a_receipt_of_a_payment_that_waits_has_an_exit_code_of_its_own(desk: Des
     done = desk.run("receipt", "verify", out, "--genesis", genesis)
     assert done.exit_code == 3
     assert "VERIFIED AS OF HEIGHT 1 ONLY, assurance BFT: queued" in done.stdout
-    assert "This is not the payment's end" in done.stdout
+    assert "This is not the payment's final outcome" in done.stdout
     said = json.loads(desk.run("receipt", "verify", out, "-g", genesis, "--json").stdout)
     assert (said["verified"], said["exit_code"], said["outcome"], said["state"]) == (True, 3, "interim", "queued")  # fmt: skip
 
@@ -403,7 +403,7 @@ def test_a_network_that_stands_still_is_no_success(desk: Desk) -> None:
     desk.node.says = {"ready": False}
     done = desk.run("status")
     assert done.exit_code == 1
-    assert "Nothing settles" in done.stdout
+    assert "The network is not settling" in done.stdout
     assert json.loads(desk.run("status", "--json").stdout)["settles"] is False
 
 
@@ -415,7 +415,7 @@ def test_a_member_that_joined_after_the_network_s_file_is_named(desk: Desk) -> N
     desk.node.says = {"members": [listed, joined]}
     done = desk.run("status")
     assert done.exit_code == 0
-    assert "bank-h: member 7 has joined since network.json was written" in done.stdout
+    assert "bank-h: validator 7 joined after network.json was written" in done.stdout
     assert json.loads(desk.run("status", "--json").stdout)["unlisted"] == [joined]
 
 

@@ -82,8 +82,8 @@ def test_a_changed_file_proves_nothing_and_says_why(
     path.write_text(path.read_text().replace(old, new, 1))
     done = run(folder, 1)
     assert done.exit_code == 1
-    assert f"is no evidence: {why}" in done.stderr
-    assert "It proves nothing against anybody." in done.stderr
+    assert f"is not valid evidence: {why}" in done.stderr
+    assert "The file does not prove misbehaviour by any validator." in done.stderr
     assert "CONVICTED" not in done.stdout
     told = run(folder, 1, "--json")
     assert told.exit_code == 1

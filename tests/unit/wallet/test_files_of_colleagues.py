@@ -71,7 +71,7 @@ def test_ids_that_a_spreadsheet_changed_on_the_way_are_known_without_a_journal(d
     code, said = pay(desk, path)
     assert (code, len(said["faults"]), paid_minor(desk)) == (2, 1, 900)
     assert "the id is '1', and was '0001' when this payment was made on " in said["faults"][0]["sentence"]  # fmt: skip
-    assert "write that id again, or say --new-payments" in said["faults"][0]["sentence"]
+    assert "restore the original id, or pass --new-payments" in said["faults"][0]["sentence"]
     assert pay(desk, path, "--new-payments")[0] == 0
     assert paid_minor(desk) == 1_300
 
@@ -98,7 +98,7 @@ def test_days_later_what_is_paid_is_left_out_or_paid_once_more_as_a_person_says(
     save_as(path, "4.00,USD\n", f"4.00,USD\n2,{desk.creditor},5.00,USD\n")
     code, said = pay(desk, path)
     assert (code, paid_minor(desk)) == (2, 400)
-    assert "in block 1, from another computer: leave the line out" in said["faults"][0]["sentence"]
+    assert "in block 1: remove the line" in said["faults"][0]["sentence"]
     assert pay(desk, path, "--skip-bad")[0] == 0
     assert paid_minor(desk) == 900
     assert pay(desk, path, "--new-payments")[0] == 0
@@ -111,7 +111,10 @@ def test_a_dry_run_without_a_node_says_what_it_cannot_know(desk: Desk) -> None:
     code, said = pay(desk, path, "--dry-run")
     desk._do(desk.node.start(desk.folder))
     assert (code, said["payments"]) == (0, 1)
-    assert "not known whether some of these were paid from another computer" in said["warnings"][0]
+    assert (
+        "could not check whether any of these payments were made from another computer"
+        in said["warnings"][0]
+    )
 
 
 def poor(node: FakeNode, raws: list[bytes]) -> Any:
@@ -134,7 +137,9 @@ def test_only_what_was_rejected_is_paid_again_and_once_on_all_computers(desk: De
     path = desk.file(*lines)
     assert pay(desk, path)[0] == 1
     assert results(path)[1]["reason"] == "INSUFFICIENT_FUNDS"
-    assert "--pay-rejected pays it under a new id" in desk.run("pay", "--file", str(path)).stdout
+    assert (
+        "--pay-rejected to retry them under new ids" in desk.run("pay", "--file", str(path)).stdout
+    )
     first = ("0001", "settled", True)
     assert again(desk, path) == [first, ("0002/again-1", "rejected", False)]
     desk.node.manner = one_id_once  # somebody brought money
@@ -177,7 +182,8 @@ def test_a_line_that_nobody_has_sent_is_left_to_the_command_without_the_option(d
     code, said = pay(desk, path, "--pay-rejected")
     assert (code, said["results"], desk.node.asked) == (0, [], [])
     assert (
-        "0002 was not paid or rejected yet: the command without" in said["skipped"][0]["sentence"]
+        "0002 has not been paid or rejected yet; run the command without"
+        in said["skipped"][0]["sentence"]
     )
 
 
@@ -256,7 +262,7 @@ def test_a_line_that_was_corrected_and_paid_stays_paid_for_the_command_without_t
     days_later(monkeypatch)
     code, said = pay(desk, path)
     assert (code, paid_minor(desk)) == (2, 700)
-    assert "0002/again-1 paid this already" in said["faults"][0]["sentence"]
+    assert "0002/again-1 was already paid" in said["faults"][0]["sentence"]
 
 
 def test_no_id_becomes_a_formula_where_semicolons_separate_columns(desk: Desk) -> None:

@@ -36,8 +36,8 @@ def test_people_read_one_line_a_message_and_one_a_fault(good: Path, bad: Path) -
     done = run(good, bad)
     assert done.exit_code == 1
     assert done.output.splitlines() == [
-        f"{good}, line 1: pacs.008.001.08 would be taken",
-        f"{bad}, line 1: pacs.008.001.08 would be taken",
+        f"{good}, line 1: pacs.008.001.08 would be accepted",
+        f"{bad}, line 1: pacs.008.001.08 would be accepted",
         f"{bad}, line 2: pacs.008.001.08 would be refused",
         "  FIToFICstmrCdtTrf/CdtTrfTxInf[1]/IntrBkSttlmAmt (line 2): '1,5' is not a number such as 1250.75.",
     ]
@@ -58,7 +58,7 @@ def test_a_file_that_is_missing_hides_no_verdict_on_the_others(good: Path, tmp_p
     assert done.exit_code == 2
     assert "none.xml cannot be read" in done.output
     assert "Is a directory" in done.output
-    assert "would be taken" in done.output
+    assert "would be accepted" in done.output
 
 
 def test_control_characters_of_a_message_do_not_reach_the_terminal(tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_a_folder_without_schemas_is_named(good: Path, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     done = run("--schemas", tmp_path / "empty", good)
     assert done.exit_code == 2
-    assert "holds no schema" in done.output
+    assert "contains no schema" in done.output
     assert run("--schemas", tmp_path / "none", good).exit_code == 2
 
 

@@ -98,7 +98,7 @@ def test_a_member_whose_release_means_something_else_by_the_level_is_missing(
     answers = [signed(network, member) for member in range(3)]
     kept = found(network, *answers, signed(network, 3, meaning=bytes(32)))
     assert len(kept.ready) == 3
-    assert "means something else by level 2" in kept.missing[3]
+    assert "defines level 2 differently" in kept.missing[3]
 
 
 def test_of_two_signatures_of_one_member_the_one_that_lasts_longer_counts(
@@ -114,7 +114,7 @@ def test_signatures_travel_in_a_file(network: SmallNetwork) -> None:
     kept = from_bytes(to_bytes(answers_of(found(network, *answers))))
     assert kept == answers
     for broken in (b"", b"[]", b'{"format": "tallystick/approval"}', b"\xff"):
-        with pytest.raises(NotSent, match="not a file of `network level ready`"):
+        with pytest.raises(NotSent, match="not a file written by `network level ready`"):
             from_bytes(broken)
 
 

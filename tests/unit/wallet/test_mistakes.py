@@ -43,7 +43,7 @@ async def test_an_asset_of_which_nobody_can_tell_is_not_called_unknown() -> None
 
 @pytest.mark.parametrize(
     ("keys", "said"),
-    [([NETWORK.signers[2]], "public key is its `key`"), (NETWORK.signers[2].key, "not bytes"),
+    [([NETWORK.signers[2]], "pass the signer's `key`"), (NETWORK.signers[2].key, "not bytes"),
      ([NETWORK.signers[2].key.hex()], "fromhex"), (NETWORK.signers[2], "not a LocalSigner")],
 )  # fmt: skip
 async def test_keys_of_wrong_types_say_what_is_wanted(keys: Any, said: str) -> None:

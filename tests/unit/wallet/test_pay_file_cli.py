@@ -180,7 +180,7 @@ def test_a_file_whose_ids_a_spreadsheet_changed_stops_and_asks(desk: Desk, name:
     assert (code, len(desk.node.asked)) == (2, asked)
     for fault, (old, new) in zip(said["faults"], SPOILT.items(), strict=True):
         assert f"the id is {new!r}, and was {old!r} when this payment was sent" in fault["sentence"]
-        assert "say --new-payments" in fault["sentence"]
+        assert "pass --new-payments" in fault["sentence"]
     assert [fault["line"] for fault in said["faults"]] == [2, 3, 4]
     assert pay(desk, path, "--dry-run")[0] == 2
     code, said = pay(desk, path, "--new-payments")
@@ -237,10 +237,10 @@ def test_a_corrected_line_is_told_that_the_first_payment_may_still_settle(desk: 
     assert pay(desk, path, "--timeout", "0.2")[0] == 3
     (fault,) = pay(desk, save_as(path, "7.00", "7.50"))[1]["faults"]
     said = fault["sentence"]
-    assert said.startswith(f"0003 was signed before for 7.00 USD to {desk.creditor}, and its outcome is not known")  # fmt: skip
+    assert said.startswith(f"0003 was already signed for 7.00 USD to {desk.creditor}, and the outcome is not known")  # fmt: skip
     assert "may still settle" in said
     assert f"tallystick receipt show {desk.network.accounts[1].hex()} 0003" in said
-    assert said.endswith("under a new id 7.50 USD is paid as well")
+    assert said.endswith("a new id would pay 7.50 USD in addition")
 
 
 def test_a_rejected_line_that_was_corrected_needs_a_new_id_and_nothing_was_paid(
@@ -251,7 +251,7 @@ def test_a_rejected_line_that_was_corrected_needs_a_new_id_and_nothing_was_paid(
     assert pay(desk, path)[0] == 1
     (fault,) = pay(desk, save_as(path, "700.00", "7.00"))[1]["faults"]
     assert fault["sentence"] == (
-        "-a3 was rejected before (INSUFFICIENT_FUNDS), and its id is used up: nothing was paid; say --pay-rejected to pay the line under a new id"
+        "-a3 was rejected before (INSUFFICIENT_FUNDS), so its id cannot be reused. Nothing was paid; pass --pay-rejected to pay the line under a new id"
     )
 
 
@@ -266,7 +266,7 @@ def test_a_renamed_copy_promises_no_other_payment_under_a_used_id(
     code, said = pay(desk, copy, *words)
     assert (code, len(desk.node.asked)) == (2, 1)
     assert said["faults"][0]["sentence"] == (
-        f"0003 already paid 7.00 USD to {desk.creditor} in block 1; under a new id 7.50 USD to {other} is paid as well"
+        f"0003 already paid 7.00 USD to {desk.creditor} in block 1; a new id would pay 7.50 USD to {other} in addition"
     )
     days_later(
         monkeypatch
@@ -343,8 +343,11 @@ def test_a_path_that_cannot_be_written_is_found_before_anything_is_sent(
 def test_a_file_in_the_place_of_the_folder_for_receipts_is_named(desk: Desk) -> None:
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     code, said = pay(desk, path, "--receipts", str(path))
-    assert (code, said["error"]["sentence"]) == (2, f"{path} is a file, and receipts need a folder")
-    assert said["error"]["hint"] == "Name a folder by --receipts."
+    assert (code, said["error"]["sentence"]) == (
+        2,
+        f"{path} is a file, but receipts need a directory",
+    )
+    assert said["error"]["hint"] == "Pass a directory to --receipts."
     assert desk.node.asked == []
 
 
@@ -388,7 +391,7 @@ def test_whoever_interrupts_a_file_is_told_what_stands(
     done = desk.run("pay", "--file", str(path))
     assert done.exit_code == 3, done.output
     assert "Interrupted. Of 3 payments: 2 settled, 1 not known yet." in done.stderr
-    assert "Run the same command again: it goes on, and pays nothing twice." in done.stderr
+    assert "Run the same command again to resume. Nothing is paid twice." in done.stderr
     assert [row["outcome"] for row in results(path)] == ["settled", "settled", "unknown"]
     desk.node.manner = settling
     code, said = pay(desk, path)

@@ -43,15 +43,15 @@ def test_other_columns_are_passed_over_and_named():
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        (b"", "no line names the columns"),
-        (b"name,iban\nAcme,x\n", "no line names the columns"),
-        (f"name,account\nAcme, Inc.,{ONE}\n".encode(), "line 2: 3 fields where the header names 2"),
+        (b"", "no header row with the"),
+        (b"name,iban\nAcme,x\n", "no header row with the"),
+        (f"name,account\nAcme, Inc.,{ONE}\n".encode(), "line 2: 3 fields where the header has 2"),
         (f"name,account,bic,number\nAcme,{ONE},DEUTDEFF,1.2E+11\n".encode(), "line 2, column 4 (number): a spreadsheet has shortened this"),
         (workbook(GRID, hidden_rows=[2]), "row 2: hidden or filtered out"),
-        (workbook([GRID[0], ["Acme", ONE, "", "DEUTDEFF", cell(12, 2)]]), "cell E2 (number): the sheet holds '12' here and shows it"),
+        (workbook([GRID[0], ["Acme", ONE, "", "DEUTDEFF", cell(12, 2)]]), "cell E2 (number): the cell contains '12' but displays it"),
         (workbook([GRID[0], ["Acme", ONE, "", "DEUTDEFF", cell(None, 0, "A1")]]), "cell E2 (number): the formula"),
         (workbook(GRID, GRID), "2 sheets have payees"),
-        (b"\xd0\xcf\x11\xe0old", "an old workbook"),
+        (b"\xd0\xcf\x11\xe0old", "the old .xls format"),
     ],
 )  # fmt: skip
 def test_what_may_not_be_what_people_see_is_named(content, said):

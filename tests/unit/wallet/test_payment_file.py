@@ -67,7 +67,7 @@ def test_payer_and_settle_by_may_stand_in_the_file() -> None:
         ("a,bank-b,4.00,USD", "line 2, column 2 (creditor): 'bank-b' is not an account"),
         (
             f"a,{PAYER.hex()},4.00,USD",
-            "line 2, column 2 (creditor): payer and receiver are the same",
+            "line 2, column 2 (creditor): payer and payee are the same",
         ),
         (
             f"a,{CREDITOR.hex()},4.001,USD",
@@ -83,9 +83,9 @@ def test_payer_and_settle_by_may_stand_in_the_file() -> None:
             f"a,{CREDITOR.hex()},4.00,Euro",
             "line 2, column 4 (asset): asset 'Euro' is not on this network",
         ),
-        (f"a,{CREDITOR.hex()},4.00", "line 2: 3 fields where the header names 4"),
-        (f"a,{CREDITOR.hex()},4.00,USD,x", "line 2: 5 fields where the header names 4"),
-        (f'a,{CREDITOR.hex()},"4.00,USD', "line 2: not CSV"),
+        (f"a,{CREDITOR.hex()},4.00", "line 2: 3 fields where the header has 4"),
+        (f"a,{CREDITOR.hex()},4.00,USD,x", "line 2: 5 fields where the header has 4"),
+        (f'a,{CREDITOR.hex()},"4.00,USD', "line 2: invalid CSV"),
         (f"{'x' * 257},{CREDITOR.hex()},4.00,USD", "line 2, column 1 (id): longer than 256"),
     ],
 )
@@ -103,7 +103,7 @@ def test_a_line_tells_all_its_faults_and_the_file_all_its_lines() -> None:
 
 def test_an_id_twice_is_a_fault_of_the_second_line() -> None:
     assert faults(GOOD, GOOD) == [
-        "line 3, column 1 (id): the id 'INV-1' already stands in line 2 for this account"
+        "line 3, column 1 (id): the id 'INV-1' is already used in line 2 for this account"
     ]
 
 
@@ -130,7 +130,7 @@ def test_an_open_quote_spoils_its_own_line_only() -> None:
         ("id,creditor,amount", "line 1: missing columns: asset"),
         ("id,creditor,amount,asset,colour", "line 1, column 5 (colour): unknown column"),
         ("id,creditor,amount,asset,id", "line 1, column 5 (id): the column 'id' stands twice"),
-        ("", "no line names the columns id, creditor, amount, asset"),
+        ("", "no header row with the columns id, creditor, amount, asset"),
     ],
 )
 def test_a_bad_header_stops_everything(header: str, fault: str) -> None:
@@ -143,7 +143,7 @@ def test_a_bad_header_stops_everything(header: str, fault: str) -> None:
     ("settle_by", "fault"),
     [
         ("tomorrow", "is not a time"),
-        ("2025-03-31T18:00:00", "lacks its offset"),
+        ("2025-03-31T18:00:00", "has no UTC offset"),
         ("0", "out of range"),
         ("9" * 17, "out of range"),
     ],

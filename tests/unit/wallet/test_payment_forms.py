@@ -107,13 +107,13 @@ def test_one_amount_shows_how_the_others_are_written(
     [
         (("1.250",), "may mean 1250 or 1.250"),
         (("1,250", "100"), "may mean 1250 or 1.250"),
-        (("12.50", "12,50"), "does not go with '12.50' in line 2, which has a decimal point"),
+        (("12.50", "12,50"), "is inconsistent with '12.50' in line 2, which has a decimal point"),
         (("1E+05",), "a spreadsheet has shortened"),
-        (("12,50 €",), "has '€' beside the number, and the asset is USD"),
+        (("12,50 €",), "includes the unit '€', but the asset is USD"),
         (("(12,50)",), "is not an amount"),
         (("#NAME?",), "is not an amount"),
         (("12 50",), "is not an amount"),
-        (("1.25.000", "0,5"), "does not go with '0,5'"),
+        (("1.25.000", "0,5"), "is inconsistent with '0,5'"),
     ],
 )
 def test_an_amount_that_may_mean_two_things_is_refused_with_its_cause(
@@ -163,7 +163,7 @@ def test_a_note_has_as_many_lines_as_a_cell_may_have(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(csv_reader, "CELL_LINES_MAX", 3)
     head = f"id,creditor,amount,asset,note\na,{CREDITOR},4,USD,"
     assert paid(read(head + '"1\n2\n3"\n', ["note"])) == (("a", 400, "USD"),)
-    assert "line 2: not CSV" in str(read(head + '"1\n2\n3\n4"\n', ["note"]).faults[0])
+    assert "line 2: invalid CSV" in str(read(head + '"1\n2\n3\n4"\n', ["note"]).faults[0])
 
 
 def test_decimals_that_slipped_into_the_next_column_are_no_smaller_amount() -> None:
@@ -172,7 +172,7 @@ def test_decimals_that_slipped_into_the_next_column_are_no_smaller_amount() -> N
 
 
 def test_a_cell_in_a_column_without_a_name_is_not_passed_over() -> None:
-    assert "column 5 has no name and is not empty" in fault(
+    assert "column 5 has data but no name" in fault(
         f"id,creditor,amount,asset,\na,{CREDITOR},4,USD,urgent\n"
     )
 
@@ -190,7 +190,7 @@ def test_totals_and_ids_that_a_spreadsheet_shortened_are_named() -> None:
 
 
 def test_files_of_another_kind_are_named() -> None:
-    assert "no line names the columns" in fault(b"\x89PNG\r\n\x1a\n" + bytes(range(256)))
+    assert "no header row with the" in fault(b"\x89PNG\r\n\x1a\n" + bytes(range(256)))
     assert "save it as .xlsx" in fault(xlsx_reader.OLD_OR_LOCKED + bytes(100))
     assert "not a workbook" in fault(xlsx_reader.ZIP + bytes(100))
     assert "not a workbook" in fault(workbooks.packed({"mimetype": "application/vnd.oasis"}))
@@ -208,7 +208,7 @@ def test_a_text_has_as_many_lines_as_a_spreadsheet(monkeypatch: pytest.MonkeyPat
 def test_the_header_is_looked_for_below_titles(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(payment_columns, "TITLE_ROWS_MAX", 2)
     assert paid(read("title\n" + CSV)) == PAYMENTS
-    assert "no line names the columns" in fault("title\ntitle\n" + CSV)
+    assert "no header row with the" in fault("title\ntitle\n" + CSV)
 
 
 HEAD = ("id", "creditor", "amount", "asset")
@@ -232,13 +232,13 @@ def test_a_workbook_is_read_as_people_see_it() -> None:
 @pytest.mark.parametrize(
     ("id_", "amount", "cause"),
     [
-        (cell(46357, style=3), 4, "cell A2 (id): a spreadsheet has made the date '2026-12-01'"),
-        (cell(7, style=5), 4, "cell A2 (id): the sheet holds the number 7"),
+        (cell(46357, style=3), 4, "cell A2 (id): a spreadsheet has converted this id to the date '2026-12-01'"),
+        (cell(7, style=5), 4, "cell A2 (id): the cell contains the number 7"),
         (20261224000123456, 4, "a spreadsheet keeps 15 digits"),
-        ("a", cell(46357, style=3), "cell C2 (amount): a spreadsheet has made the date"),
-        ("a", cell(4, style=4), "'4.00 €' has '€' beside the number, and the asset is USD"),
-        ("a", cell(0.04, style=6), "'4%' has '%' beside the number"),
-        ("a", cell(None, formula="B2*2"), "the formula '=B2*2' has no sure result in the file"),
+        ("a", cell(46357, style=3), "cell C2 (amount): a spreadsheet has converted this amount to the date"),
+        ("a", cell(4, style=4), "'4.00 €' includes the unit '€', but the asset is USD"),
+        ("a", cell(0.04, style=6), "'4%' includes the unit '%'"),
+        ("a", cell(None, formula="B2*2"), "the formula '=B2*2' has no reliable result in the file"),
         ("a", 4.005, "has more than 2 decimals"),
     ],
 )  # fmt: skip
@@ -260,14 +260,14 @@ def test_of_several_sheets_with_payments_one_is_named_and_none_is_left_out_unask
     sheets = [[HEAD, [f"a{n}", CREDITOR, 4, "USD"]] for n in range(3)]
     content = workbooks.workbook(*sheets, [["Notes"]], hidden=0)
     assert fault(content) == (
-        "2 sheets have payments, 'Sheet 2', 'Sheet 3': say which one to pay, such as --sheet 'Sheet 3'"
+        "2 sheets have payments, 'Sheet 2', 'Sheet 3': choose one, such as --sheet 'Sheet 3'"
     )
     for named, id_ in (("Sheet 2", "a1"), (" sheet 3 ", "a2")):
         file = parse(content, NETWORK.terms, PAYER, sheet=named)
         assert paid(file) == ((id_, 400, "USD"),)
     (found,) = parse(content, NETWORK.terms, PAYER, sheet="Sheet 1").faults
-    assert "there is no sheet 'Sheet 1': those that people see are 'Sheet 2', " in found.sentence
-    assert "a text file has none" in str(parse(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0])  # fmt: skip
+    assert "there is no sheet 'Sheet 1': the visible sheets are 'Sheet 2', " in found.sentence
+    assert "text files have no sheets" in str(parse(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0])  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -291,10 +291,10 @@ def test_rows_that_nobody_sees_stop_the_file_by_their_numbers(
     file = read(workbooks.workbook(sheet, hidden_rows=(4, 6, 7, 9)))
     assert (file.lines, len(file.faults)) == ((), 1)
     said = str(file.faults[0])
-    assert said.startswith("row 4: hidden or filtered out, and not empty: row 4, 6 to 7. If")
-    assert "copy what is visible into a new file" in said
+    assert said.startswith("row 4: hidden or filtered out, but not empty: row 4, 6 to 7. To pay")
+    assert "copy the visible rows into a new file" in said
     monkeypatch.setattr(payment_columns, "HIDDEN_NAMED_MAX", 1)
-    assert "row 4, …. If" in fault(workbooks.workbook(sheet, hidden_rows=(4, 6)))
+    assert "row 4, …. To pay" in fault(workbooks.workbook(sheet, hidden_rows=(4, 6)))
     assert len(read(workbooks.workbook(sheet, hidden_rows=(1, 9, 10))).lines) == 6
 
 
@@ -327,5 +327,7 @@ def test_a_sheet_that_has_the_ids_of_another_one_is_warned_of() -> None:
     sheets = [[HEAD, [id_, CREDITOR, 4, "USD"]] for id_ in ("a", "b", "a")]
     content = workbooks.workbook(*sheets)
     (remark,) = parse(content, NETWORK.terms, PAYER, sheet="Sheet 3").remarks
-    assert remark.startswith("1 of these ids also stand in the sheet 'Sheet 1'. An id pays once")
+    assert remark.startswith(
+        "1 of these ids also appear in the sheet 'Sheet 1'. Each id is paid only once"
+    )
     assert parse(content, NETWORK.terms, PAYER, sheet="Sheet 2").remarks == ()

@@ -166,7 +166,7 @@ def test_a_donation_takes_any_amount_as_often_as_somebody_gives() -> None:
     asked = wallet_of(BANK_B).request(None, "USD", "new-roof", several=True)
     assert asked.verdict(payment(asked, "5.00"), paid_by="19-0") == "paid"
     assert amount_to_pay(asked, "5.00", {"USD": 2}) == 500
-    with pytest.raises(NotSent, match="say how much"):
+    with pytest.raises(NotSent, match="specify how much"):
         amount_to_pay(asked, None, {"USD": 2})
     fixed = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
     assert amount_to_pay(fixed, "12.50", {"USD": 2}) == amount_to_pay(fixed, None, {"USD": 2})
@@ -203,7 +203,7 @@ def test_a_bank_with_two_keys_signs_a_badge_twice() -> None:
     bank = wallet_of(BANK_B)
     first = bank.sign_badge(SHOP, "Corner Shop", until=now + timedelta(days=1))
     assert bank.sign_badge(SHOP, "Corner Shop", add_to=str(first)) == first
-    with pytest.raises(NotSent, match="do not say the same"):
+    with pytest.raises(NotSent, match="have different contents"):
         bank.sign_badge(SHOP, "Corner Shops", add_to=first)
     assert Badge.read(str(first)) == first
 

@@ -38,7 +38,7 @@ def signed_by(signer: LocalSigner, world: World, reference: str = "order-1") -> 
 
 async def test_new_keys_count_and_old_ones_do_not_whatever_one_member_says(world: World) -> None:
     payer = await payer_of(world, OLD, NEW, NEW, NEW)
-    with pytest.raises(NotSent, match="its keys of today"):
+    with pytest.raises(NotSent, match="'s current keys"):
         await payer.pay_request(signed_by(OLD, world))
     assert not world.asked
     assert await payer.pay_request(signed_by(NEW, world))

@@ -61,13 +61,13 @@ def test_an_amount_is_what_its_cell_shows(held: float, code: str, asset: str, mi
 @pytest.mark.parametrize(
     ("held", "code", "cause"),
     [
-        (12.5, "0", "cell C2 (amount): the cell shows 13, and holds 12.5: format the column as a number with 2 decimals"),
-        (1250, "#,##0.00,", "shows 1.25, and holds 1250"),
-        (123456789.25, "General", "shows 123456789.3, and holds 123456789.25"),
-        (0.125, "0.0%", "has '%' beside the number"),
-        (1250, "#,##0.00 [$€-407]", "'1250.00 €' has '€' beside the number, and the asset is USD"),
+        (12.5, "0", "cell C2 (amount): the cell shows 13 but contains 12.5: format the column as a number with 2 decimals"),
+        (1250, "#,##0.00,", "shows 1.25 but contains 1250"),
+        (123456789.25, "General", "shows 123456789.3 but contains 123456789.25"),
+        (0.125, "0.0%", "includes the unit '%'"),
+        (1250, "#,##0.00 [$€-407]", "'1250.00 €' includes the unit '€', but the asset is USD"),
         (1250.5, "# ?/?", "shows '1250.5 in the format # ?/?'"),
-        (1250, ";;;", "shows no number, and holds 1250"),
+        (1250, ";;;", "shows no number but contains 1250"),
         (-12.5, "0.00;[Red]0.00", "'-12.50' is not an amount"),
         (12.505, "0.000", "'12.505' has more than 2 decimals"),
     ],
@@ -81,7 +81,7 @@ def test_a_cell_that_shows_another_amount_than_it_holds_is_asked_back(
 def test_an_amount_of_sixteen_digits_is_not_rounded_in_silence() -> None:
     exact = '<c s="1"><v>12345678901234.56</v></c>'
     said = str(one(workbooks.workbook([HEAD, ["a", CREDITOR, exact, "USD"]])))
-    assert "the sheet holds 12345678901234.56, and spreadsheets keep 15 digits" in said
+    assert "the cell contains 12345678901234.56, but spreadsheets keep only 15 digits" in said
     assert one(workbooks.workbook([HEAD, ["a", CREDITOR, "12345678901234.56", "USD"]])) == 1_234_567_890_123_456  # fmt: skip
 
 
@@ -89,7 +89,7 @@ def test_a_formula_counts_by_its_result_unless_that_may_be_old() -> None:
     sheet = [HEAD, ["a", CREDITOR, cell(12.5, formula="B7*2"), "USD"]]
     assert one(workbooks.workbook(sheet)) == 1_250
     stale = workbooks.workbook(sheet, settings='<calcPr fullCalcOnLoad="1"/>')
-    assert "the formula '=B7*2' has no sure result in the file" in str(one(stale))
+    assert "the formula '=B7*2' has no reliable result in the file" in str(one(stale))
 
 
 @pytest.mark.parametrize("place", range(4))
@@ -100,7 +100,7 @@ def test_a_line_that_is_struck_out_is_asked_back(place: int) -> None:
     file = read(workbooks.workbook([HEAD, row, ["b", CREDITOR, 5, "USD"]], struck=[2]))
     assert [line.id_text for line in file.lines] == ["b"]
     assert [str(each) for each in file.faults] == [
-        "row 2: struck out: if it is not to be paid, delete the row; if it is, take the line away that runs through it"
+        "row 2: struck out: delete the row, or remove the strikethrough if it should be paid"
     ]
 
 
@@ -154,12 +154,12 @@ def test_a_sheet_of_libreoffice_is_read_as_people_see_it() -> None:
 @pytest.mark.parametrize(
     ("written", "cause"),
     [
-        (shown("12.5", "13"), "cell C2 (amount): the cell shows 13, and holds 12.5"),
-        (shown("1250", "1,25"), "shows 1,25, and holds 1250"),
-        (shown("0.125", "12,5%", "percentage"), "has '%' beside the number"),
+        (shown("12.5", "13"), "cell C2 (amount): the cell shows 13 but contains 12.5"),
+        (shown("1250", "1,25"), "shows 1,25 but contains 1250"),
+        (shown("0.125", "12,5%", "percentage"), "includes the unit '%'"),
         (shown("4", "4", more='table:style-name="heir"'), "row 2: struck out"),
-        (shown("2026-12-01", "Dez 26", "date"), "has made the date '2026-12-01' of this amount"),
-        ('<table:table-cell table:formula="of:=[.A1]*2"/>', "the formula '=[.A1]*2' has no sure result"),
+        (shown("2026-12-01", "Dez 26", "date"), "has converted this amount to the date '2026-12-01'"),
+        ('<table:table-cell table:formula="of:=[.A1]*2"/>', "the formula '=[.A1]*2' has no reliable result"),
         ("#REF!", "is not an amount"),
     ],
 )  # fmt: skip

@@ -118,7 +118,7 @@ def test_a_receipt_is_checked_for_what_its_reader_expects(desk: Desk) -> None:
     expected = ("--payee", desk.creditor, "--payer", payer, "--amount", "4.00", "--asset", "USD")
     assert desk.run(*verify, *expected, "--reference", "INV-1").exit_code == 0
     other = desk.run(*verify, "--reference", "INV-2")
-    assert (other.exit_code, "not of the payment that you expect" in other.stdout) == (1, True)
+    assert (other.exit_code, "does not match the expected payment" in other.stdout) == (1, True)
 
 
 class Window:
@@ -196,7 +196,7 @@ def test_a_proof_that_is_all_brackets_is_refused_as_it_is(tmp_path: Path) -> Non
 def test_an_empty_token_file_is_told_as_one(desk: Desk) -> None:
     (desk.folder / "empty").write_text("\n")
     done = desk.run("status", "--token-file", str(desk.folder / "empty"))
-    assert (done.exit_code, "holds no token" in done.stderr) == (2, True)
+    assert (done.exit_code, "contains no token" in done.stderr) == (2, True)
 
 
 def test_a_receipt_of_another_network_says_which_file_to_name(desk: Desk) -> None:

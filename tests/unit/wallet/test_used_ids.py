@@ -75,7 +75,7 @@ async def test_an_old_rejection_says_that_it_is_old_and_what_helps(world: World)
     assert isinstance(again, Rejected)
     assert (first.rejected_before, again.rejected_before) == (False, True)
     assert str(again).startswith("already rejected (INSUFFICIENT_FUNDS)")
-    assert str(again).endswith("its id is used up, so pay again under a new one")
+    assert str(again).endswith("its id cannot be reused, so retry with a new one")
 
 
 async def test_two_members_have_to_say_that_an_id_was_never_used(world: World) -> None:

@@ -1,4 +1,4 @@
-"""What a clerk reads when a limit stops his payment: how much may still leave is said of a limit for a time alone."""
+"""What a clerk reads when a limit stops his payment: how much can still be sent is said of a limit for a time alone."""
 
 from tallystick.wallet.cli.outcome_output import finding_document, finding_line
 from tallystick.wallet.cli.payment_file.results import limit_says
@@ -16,12 +16,12 @@ def test_above_the_limit_for_one_payment_smaller_ones_may_still_leave() -> None:
     assert limit_says(CAP, TERMS, "USD") == "The limit is 1000.00 USD."
     assert (
         limit_says(DAY, TERMS, "USD")
-        == "The limit is 5000.00 USD, and 5000.00 may still leave the account."
+        == "The limit is 5000.00 USD, and the account can still send 5000.00."
     )
 
 
 def test_a_rule_is_told_in_words_and_in_whole_money() -> None:
     assert [finding_line(finding_document(each, TERMS, "USD"), "USD") for each in (CAP, DAY)] == [
         "R01 REJECT  8000.00 USD in one payment; the limit is 1000.00",
-        "R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 may still leave",
+        "R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 can still be sent",
     ]

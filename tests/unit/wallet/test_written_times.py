@@ -47,7 +47,7 @@ def test_what_is_no_clear_time_is_refused(written: str, cause: str) -> None:
 
 
 def test_without_a_place_a_time_needs_its_offset() -> None:
-    with pytest.raises(Refused, match="lacks its offset"):
+    with pytest.raises(Refused, match="has no UTC offset"):
         moment_ms("2026-12-31T16:00:00")
 
 

@@ -1,11 +1,13 @@
-"""`tallystick pay --file`: checks and signs all payments of a file, writes them to the journal, sends them, and writes the results.
+"""`tallystick pay --file`, which validates, signs, journals and sends the payments in a file, and
+then writes the results.
 
-Nothing is sent while a line is bad, unless bad lines are to be skipped. The command can be run again at any time: it reports what was
-paid and pays the rest. A line's first bytes are sent again until they are final; only if they provably can never settle, the line is
-signed anew, under the same id.
+Nothing is sent if any line is invalid, unless --skip-bad is given. The command can be rerun at any
+time: it reports what was already paid and pays the rest. A line's original transaction is resent
+until it is final. The line is signed again, under the same id, only if the original provably can
+never settle.
 
-Not here: what a file may look like (`wallet.core.payment_file`), lines whose id was used before (`payment_file.loader`), the results file
-(`payment_file.results`), the dry run's output (`payment_file.dry_run`).
+`wallet.core.payment_file` defines the file format, `loader` detects reused ids, `results` writes
+the results file, and `dry_run` prints the preview.
 """
 
 from collections import Counter
@@ -59,14 +61,14 @@ if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
     from tallystick.wallet.client import Wallet
 
-AGAIN = "Run the same command again: it goes on, and pays nothing twice."
+AGAIN = "Run the same command again to resume. Nothing is paid twice."
 
 LOOKUPS = 16
-"""Receipts looked up at once."""
+"""Maximum number of concurrent receipt lookups."""
 
 
 def pay_file(who: Who, job: FileJob, json: bool) -> None:
-    """The whole command. Leaves with an exit code, see the package."""
+    """Run `pay --file` and exit with the code for the most severe outcome."""
     with telling(json):
         HANDOVER.again = AGAIN
         content = read_bounded(job.file, FILE_BYTES_MAX)
@@ -100,7 +102,9 @@ def pay_file(who: Who, job: FileJob, json: bool) -> None:
 
 
 def preview_file(who: Who, job: FileJob, json: bool) -> None:
-    """`--dry-run`: the same checks, and then what would be paid. Signs, sends and writes nothing."""
+    """Run `pay --file --dry-run`: perform the same checks and print what would be paid, without
+    signing, sending or writing anything.
+    """
     from tallystick.wallet.cli.payment_file.dry_run import payer_without_key, show_preview
 
     with telling(json):
@@ -114,7 +118,10 @@ def preview_file(who: Who, job: FileJob, json: bool) -> None:
         except WalletError as nobody:
             if job.pay_rejected:
                 raise
-            told = f"it is not known whether some of these were paid from another computer: {nobody.sentence}"
+            told = (
+                "could not check whether any of these payments were made from another computer: "
+                f"{nobody.sentence}"
+            )
             payments = replace(payments, remarks=(*payments.remarks, told))
         _stop_at_faults(job, payments, json)
         payments = with_faults(payments, desk.others)
@@ -125,19 +132,27 @@ def preview_file(who: Who, job: FileJob, json: bool) -> None:
 
 @dataclass(slots=True)
 class _Course:
-    """How far a run has come, so that an interrupted one can report it."""
+    """Progress of a `pay --file` run, kept so that an interrupted run can report it."""
 
     sent: dict[int, Signed] = field(default_factory=dict)
-    """By a line's position: what may have been handed over."""
+    """Transactions that may have been sent, by line position."""
     ended: dict[int, End] = field(default_factory=dict)
     interrupted: bool = False
 
     def ends(self, lines: Sequence[Line]) -> list[End]:
-        """One end for each line. An interrupted one has none yet, and an id that is taken may be so by the same payment."""
+        """Return the result of each line.
+
+        After an interrupt, ID_TAKEN is reported as unknown, because the same payment may have used
+        the id.
+        """
         return [self._end(position) for position in range(len(lines))]
 
     def named(self, lines: Sequence[Line]) -> "list[tuple[AccountId, PaymentId, str]]":
-        """Which payment has which reference: of all lines that were ever sent, for whoever began the list may not have come to tell the books."""
+        """Return (account, id, reference) for every line that was ever sent.
+
+        Lines from earlier runs are included, because those runs may have stopped before uploading
+        their references to the books service.
+        """
         found = []
         for position, line in enumerate(lines):
             its = getattr(self.ended.get(position), "reference", None)
@@ -153,11 +168,14 @@ class _Course:
             return end
         if position not in self.sent:
             return WalletError("Interrupted: not sent", hint="Run the same command again.")
-        return OutcomeUnknown("Interrupted: not known yet", self.sent[position].reference)
+        return OutcomeUnknown("Interrupted: outcome not known yet", self.sent[position].reference)
 
 
 def _run(desk: Desk, lines: Sequence[Line], json: bool) -> _Course:
-    """Pay. If something may have been sent, Ctrl-C ends the run early; before that, `KeyboardInterrupt` is raised."""
+    """Send the payments and return the run's progress.
+
+    Ctrl-C raises `KeyboardInterrupt` if nothing has been sent yet. Otherwise it ends the run early.
+    """
     import asyncio
 
     course = _Course()
@@ -184,7 +202,11 @@ async def _submit(
     course: _Course,
     advance: Callable[[int], None],
 ) -> None:
-    """What was signed before goes first, as the same bytes; what provably never settled is signed anew with the rest."""
+    """Sign, journal and submit the lines.
+
+    Previously signed transactions are resent unchanged, starting with those past their deadline.
+    Any that provably can never settle are signed again together with the new lines.
+    """
     wallet, now_ms = desk.wallet, desk.asked_ms or desk.wallet.now_ms()
     course.ended |= {
         n: end for n, line in enumerate(lines) if (end := desk.ends.get(key_of(line))) is not None
@@ -209,7 +231,7 @@ async def _submit(
             ended=ended,
             wait="ordered",
         )
-        for position, end in enumerate(found):  # those without an end as well
+        for position, end in enumerate(found):  # includes transactions without a final outcome
             ended(position, end)
 
     if overdue:
@@ -243,7 +265,9 @@ async def _submit(
 async def _paid_again(
     wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, End]
 ) -> dict[int, End]:
-    """For lines that were rejected before this run: the outcome under a later id, if they were paid again. By position."""
+    """Return the outcomes of paid retries, by line position, for lines that an earlier run saw
+    rejected.
+    """
     from tallystick.wallet.cli.payment_file.retry_rejected import rejected_lines
 
     places = {lines[n].number: n for n, end in ends.items() if _was_rejected_before(end)}
@@ -255,7 +279,7 @@ async def _paid_again(
 
 
 def _was_rejected_before(end: End) -> bool:
-    """It was ordered in an earlier run, and its id is used up."""
+    """Return whether the payment failed on the ledger in an earlier run, which consumed its id."""
     if isinstance(end, Rejected):
         return end.rejected_before and end.reason is not RejectReason.ID_TAKEN
     return isinstance(end, Expired) and end.expired_before
@@ -264,7 +288,10 @@ def _was_rejected_before(end: End) -> bool:
 async def _first_outcomes(
     wallet: "Wallet", lines: Sequence[Line], ends: Sequence[End]
 ) -> list[End]:
-    """For lines whose id was used by the same payment (its journal is lost, or two runs met): that payment's outcome."""
+    """Replace each ID_TAKEN result with the original outcome if the same payment used the id.
+
+    This happens when the journal was lost or two runs overlapped.
+    """
     import asyncio
 
     gate = asyncio.Semaphore(LOOKUPS)
@@ -280,21 +307,27 @@ async def _first_outcomes(
 
 
 def _is_taken(end: End | None) -> bool:
-    """Another transaction has the id; perhaps it is the same payment."""
+    """Return whether the result is an ID_TAKEN rejection. The id may have been used by the same
+    payment.
+    """
     return isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN
 
 
 def _never_settles(end: End) -> bool:
-    """Signing anew under the same id is safe: it was never ordered, and provably never will be."""
+    """Return whether the transaction was never ordered and provably never will be, so that it is
+    safe to sign again under the same id.
+    """
     return isinstance(end, Expired) and end.receipt is None
 
 
 def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
-    """Tell them and leave, unless the good lines are to be paid all the same."""
+    """Print the file's errors and exit, unless there are none or --skip-bad leaves valid lines to
+    pay.
+    """
     faults = payments.faults
     if not faults or (job.skip_bad and payments.lines):
         return
-    others = ", or say --skip-bad to pay the others" if payments.lines else ""
+    others = ", or pass --skip-bad to pay the others" if payments.lines else ""
     advice = f"Correct the lines{others}." if faults[0].line else ""
     if json:
         shown = [
@@ -303,8 +336,8 @@ def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
         ]  # fmt: skip
         error = {
             "code": "BAD_FILE",
-            "sentence": f"{job.file}: {len(faults)} fault{'s' * (len(faults) != 1)}; nothing was sent",
-            "hint": advice or "See the faults.",
+            "sentence": f"{job.file}: {len(faults)} error{'s' * (len(faults) != 1)}; nothing was sent",
+            "hint": advice or "See the `faults` list.",
         }
         show_json({"error": error, "faults": shown})
         raise typer.Exit(USAGE)
@@ -317,9 +350,11 @@ def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
 
 
 def _ask_whether_new() -> None:
-    """A person can tell; a program that uses its ids again was warned."""
+    """Ask the user to confirm that lines with previously used ids are new payments. Non-interactive
+    runs only get a warning.
+    """
     if not typer.confirm("Are these new payments?", err=True):
-        typer.echo("Nothing was sent. Leave out what is paid already.", err=True)
+        typer.echo("Nothing was sent. Remove the lines that are already paid.", err=True)
         raise typer.Exit(USAGE)
 
 
@@ -333,7 +368,9 @@ def _say_what_stands(rows: Sequence[Mapping[str, object]]) -> None:
 
 
 def _exit_code(ends: Sequence[End]) -> int:
-    """Of the gravest end: unknown before untrusted, unreachable, refused and rejected."""
+    """Return the exit code for the most severe result: unknown, then untrusted, unreachable,
+    refused and rejected.
+    """
     codes = {exit_code_of(end) if isinstance(end, WalletError) else exit_of(end) for end in ends}
     order = (NOT_FINAL, UNTRUSTED, UNREACHABLE, REFUSED, USAGE, NO)
     return next((code for code in order if code in codes), DONE)
@@ -341,7 +378,9 @@ def _exit_code(ends: Sequence[End]) -> int:
 
 @contextmanager
 def _progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
-    """A progress bar on standard error, if somebody looks at it."""
+    """Show a progress bar on standard error if it is a terminal, and yield a function that updates
+    it.
+    """
     from rich.console import Console
 
     console = Console(stderr=True)

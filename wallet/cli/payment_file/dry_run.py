@@ -1,4 +1,6 @@
-"""`pay --file --dry-run`: what would be paid, by the file and its journal alone. Nothing is signed, sent or written, and no key is opened."""
+"""`pay --file --dry-run`, which shows what would be paid without signing, sending or writing
+anything, or unlocking a key.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -21,11 +23,15 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 NEW, PAID, SENT, REJECTED = "new", "already paid", "sent before", "rejected before"
-"""States of a line. What was sent before, and is not known to be paid, is asked after by the next run, and never paid twice."""
+"""States of a line in a dry run. The next real run looks up lines that were sent but are not known
+to be paid, so they are never paid twice.
+"""
 
 
 def payer_without_key(who: Who, wallet: "Wallet") -> "AccountId | None":
-    """Whose account pays, as far as that can be told while the keystore stays closed: by its address, or by the name after --as."""
+    """Determine the paying account without unlocking the keystore, from the keystore's address or
+    the --as name. Return None if that is not possible.
+    """
     from tallystick.wallet.errors import BadKeystore
     from tallystick.wallet.keys import keystore
 
@@ -48,7 +54,9 @@ def payer_without_key(who: Who, wallet: "Wallet") -> "AccountId | None":
 
 
 def _address(key: bytes) -> str:
-    """The Ethereum address of a public key, which is what a keystore tells without its password."""
+    """Return the Ethereum address of a public key. A keystore reveals this address without a
+    password.
+    """
     from coincurve import PublicKey
     from sha3 import keccak_256
 
@@ -64,8 +72,14 @@ def show_preview(
     json: bool,
     directory: Directory,
 ) -> None:
-    """Every payment with its state, and totals of what would be paid now. `signed`: what was signed for each line before; `settled`: in
-    which blocks such bytes are known to be, by digest; `ends`: what the network says of each line; `directory`: whom the file means by names."""
+    """Print every payment with its state, and the totals that a real run would pay.
+
+    Args:
+        signed: For each line, the transaction signed by an earlier run, if any.
+        settled: Known settlement heights, by digest.
+        ends: For each line, the outcome reported by the network, if any.
+        directory: The payees resolved through the bank's directory.
+    """
     rows = [
         payment_row(line, terms)
         | _named(line)
@@ -110,11 +124,13 @@ def show_preview(
     if directory.rows:
         typer.echo("Payees from your bank's directory:")
         directory.show()
-        typer.echo(f"\nIf these are the payees whom you mean, pay with --payees {directory.code}")
+        typer.echo(f"\nIf these payees are correct, pay with --payees {directory.code}")
     if counts[SENT]:
-        typer.echo("The next run asks what became of those sent before, and pays nothing twice.")
+        typer.echo(
+            "The next run will look up the payments that were sent before. Nothing is paid twice."
+        )
     if counts[REJECTED]:
-        typer.echo("What was rejected before is paid under new ids by --pay-rejected.")
+        typer.echo("Use --pay-rejected to retry the rejected payments under new ids.")
     for fault in payments.faults[:SHOWN_MAX]:
         typer.secho(f"would be skipped: {harmless(fault)}", fg="yellow", err=True)
     typer.echo("This was a dry run: nothing was signed or sent.")
@@ -139,7 +155,9 @@ def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
 
 
 def _named(line: Line) -> dict[str, str]:
-    """By what the file names the payee, if not by his account."""
+    """Return the `payee_name` field for a line that identifies its payee by something other than an
+    account id.
+    """
     return {"payee_name": line.payee} if line.payee else {}
 
 

@@ -1,8 +1,8 @@
-"""Finds payments of a file that were sent before but look new: a spreadsheet has changed their ids, or the file was renamed,
-copied or moved away from its journal.
+"""Duplicate detection for payment files, based on the local journals.
 
-Decided here: which journals are asked, and which lines may not be new. A payment counts as the same if
-payer, receiver, amount, asset and settle_by are. Two such payments in one file are two payments.
+A payment that was already sent can look new if a spreadsheet reformatted its id, or if the file was
+renamed, copied or moved away from its journal. Two payments match if they have the same payer,
+payee, amount, asset and settle_by. Matching lines within one file are separate payments.
 """
 
 from collections import defaultdict
@@ -28,50 +28,63 @@ from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_bounded
 
 JOURNALS_MAX: Final = 200
-"""Asked for one file: the newest ones of its folder, and the last ones that the network's folder knows of."""
+"""Maximum number of journals searched from each source: the payment file's directory, and the list
+in the network directory. The most recent are used.
+"""
 
 LINES_NAMED_MAX: Final = 10
-"""In a warning."""
+"""Maximum number of line numbers listed in a warning."""
 
 LIST: Final = "payment-journals.txt"
-"""In the network's folder: a path a line, of every journal that was begun with it."""
+"""File in the network directory that lists every journal started for that network, one path per
+line.
+"""
 
-_WAYS_ON: Final = "write that id again, or say --new-payments if this is a new payment"
+_WAYS_ON: Final = "restore the original id, or pass --new-payments if this is a new payment"
 
 Intent = tuple[bytes, bytes, str, int, int]
-"""Payer, receiver, asset, amount in minor units, settle_by."""
+"""The fields that identify a payment: payer, payee, asset, amount in minor units, and settle_by."""
 ANY_TIME: Final = -1
-"""The settle_by of a payment that may be held: its signed bytes have no such field."""
+"""Placeholder settle_by for holdable payments, whose signed form has no such field."""
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """The payment that has an id already."""
+    """An earlier payment that has already used an id."""
 
     payment: Transfer | Payment
     height: int | None
-    """The block in which it settled, as far as its journal says."""
+    """Height of the block in which the payment settled, if its journal records it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recognised:
-    """What other journals say about a file's lines."""
+    """Matches between the lines of a payment file and the payments in other journals."""
 
     moved: dict[Key, Signed] = field(default_factory=dict)
-    """Sent before from another file under the same id, and the ledger still knows the id: it is the same payment."""
+    """Payments already sent from another file under the same id. The ledger still reserves the id,
+    so these are the same payments.
+    """
     settled: dict[bytes, int] = field(default_factory=dict)
-    """Blocks of these, by digest, as far as the other journal says."""
+    """Settlement heights of the `moved` payments by digest, where the other journal records
+    them.
+    """
     doubts: dict[int, str] = field(default_factory=dict)
-    """By line number: the id that the payment had before, and what to do."""
+    """Error messages by line number, for suspected duplicates whose id has changed."""
     taken: dict[Key, Taken] = field(default_factory=dict)
-    """Another file had another payment under this id, and the ledger still knows the id: it would reject this one."""
+    """Different payments that another file sent under the same id. The ledger still reserves the id
+    and would reject the new payment.
+    """
     repeated: dict[int, Path] = field(default_factory=dict)
-    """By line number: the journal of another file with the same payment under the same id, sent so long ago that the ledger may have
-    forgotten the id. It may be that file once more, or the next month's."""
+    """Journals by line number, for identical payments that another file sent so long ago that the
+    ledger may no longer reserve the id.
+
+    Such a line may be a duplicate or a recurring payment, such as next month's.
+    """
 
     @property
     def warning(self) -> str:
-        """What to say of the repeated ones; empty if there are none."""
+        """The warning to print for the `repeated` lines, or an empty string if there are none."""
         if not self.repeated:
             return ""
         journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
@@ -85,10 +98,10 @@ class _Earlier:
     raw: bytes
     payment: Transfer | Payment
     name: str
-    """The id as the other file wrote it; empty if nobody knows any more."""
+    """The id as written in the other file, or an empty string if unknown."""
     journal: Path
     settled: Mapping[bytes, int]
-    """What that journal says of blocks, by digest."""
+    """Settlement heights by digest, as recorded in that journal."""
 
     @property
     def key(self) -> Key:
@@ -102,7 +115,7 @@ class _Earlier:
 
 
 class _Others:
-    """Earlier payments that the file does not have under their own ids."""
+    """Index of earlier payments whose ids do not appear in the current file."""
 
     def __init__(self) -> None:
         self._by_mark: dict[tuple[Intent, str], list[_Earlier]] = defaultdict(list)
@@ -116,7 +129,10 @@ class _Others:
             self._by_mark[each.intent, mark].append(each)
 
     def find(self, line: Line) -> tuple[_Earlier, str] | None:
-        """The payment that this line may be, and how its id was written; each only once."""
+        """Return an earlier payment that `line` may duplicate, with its original id text, or None.
+
+        Each earlier payment is returned at most once.
+        """
         for each, name in self._alike(line):
             if each.key not in self._found:
                 self._found.add(each.key)
@@ -143,8 +159,11 @@ def recognise(
     reserved_ms: int,
     now_ms: int,
 ) -> Recognised:
-    """Look for the lines that the file's own journal does not know. `folder`: the network's; `reserved_ms`: how long after its deadline
-    the ledger still knows an id."""
+    """Search other journals for the lines that are missing from the payment file's own journal.
+
+    `folder` is the network directory. `reserved_ms` is how long the ledger reserves an id after the
+    transaction's deadline.
+    """
     found = Recognised()
     new = [line for line in lines if _key(line) not in own.signed]
     if not new:
@@ -164,7 +183,8 @@ def recognise(
         candidates = (same_id.get((_key(line), intent)) for intent in _intents(line))
         if earlier := next(filter(None, candidates), None):
             digest = digester.digest(earlier.payment)
-            # In the file's own journal: an earlier run of this very file found it paid, while another run was paying it.
+            # The digest is in the file's own journal if an earlier run of this file saw the payment
+            # settle while another run was sending it.
             if digest in own.settled or now_ms <= earlier.payment.valid_until_ms + reserved_ms:
                 found.moved[_key(line)] = unseal(earlier.raw, digester)
                 if height := own.settled.get(digest) or earlier.settled.get(digest):
@@ -189,8 +209,11 @@ def recognise(
 
 
 def remember(journal: Path, folder: Path) -> None:
-    """Add a journal to the network folder's list, so that its payments are known wherever the file goes. A folder that may not be
-    written keeps no list."""
+    """Add a journal to the list in the network directory, so that duplicates are detected even if
+    the payment file is moved.
+
+    Do nothing if the directory is not writable.
+    """
     path = journal.resolve()
     with suppress(OSError, ValueError):
         if path not in _listed(folder):
@@ -199,7 +222,7 @@ def remember(journal: Path, folder: Path) -> None:
 
 
 def _listed(folder: Path) -> list[Path]:
-    """The last journals that were begun with this network's folder."""
+    """Return the most recent journals listed in the network directory."""
     try:
         lines = read_bounded(folder / LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
     except (BadFile, ValueError):
@@ -208,7 +231,9 @@ def _listed(folder: Path) -> list[Path]:
 
 
 def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
-    """Every payment of this network in the journals that can be found, the file's own first."""
+    """Yield this network's payments from every journal that can be found, starting with the file's
+    own journal.
+    """
     others = sorted(own.resolve().parent.glob(f"*{JOURNAL}"), key=_age)[-JOURNALS_MAX:]
     paths = dict.fromkeys((own.resolve(), *reversed(_listed(folder)), *reversed(others)))
     left_bytes = FILE_BYTES_MAX
@@ -240,7 +265,9 @@ def _age(path: Path) -> float:
 
 
 def _names_in_results(journal: Path) -> dict[bytes, str]:
-    """How ids were written, from the results beside a journal that does not say it."""
+    """Return the original text of each id, read from the results file. Used for journals that do
+    not record it.
+    """
     results = journal.with_name(journal.name.removesuffix(JOURNAL) + RESULTS)
     names: dict[bytes, str] = {}
     for row in rows_in(results):
@@ -254,6 +281,6 @@ def _key(line: Line) -> Key:
 
 
 def _intents(line: Line) -> tuple[Intent, Intent]:
-    """Return the line's intent as sent without and with `--may-wait`."""
+    """Return the line's two possible `Intent` values: without and with `--may-wait`."""
     money = line.account, line.creditor, line.asset, line.amount_minor
     return (*money, line.settle_by_ms), (*money, ANY_TIME)

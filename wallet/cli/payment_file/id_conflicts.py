@@ -1,7 +1,7 @@
-"""Explains why a line cannot be paid under an id that another payment has, and what a new id would do.
+"""Error messages for payment file lines whose id was already used by a different payment.
 
-An id pays once, so a line that was corrected after it was sent cannot go under its own id, and under a new one it is paid beside
-the first. Whoever corrects it must know both before he chooses.
+A line that is corrected after it was sent cannot reuse its id, and under a new id it is paid in
+addition to the original. The messages state both facts, so that the user can decide.
 """
 
 from shlex import quote
@@ -12,24 +12,35 @@ from tallystick.wallet.core.tx_builder import Terms
 
 
 def taken_by(line: Line, first: Transaction, height: int | None, terms: Terms, now_ms: int) -> str:
-    """Why the line cannot be paid under its id. `first`: what was signed under it; `height`: the block in which that settled, None if
-    nothing here says so."""
+    """Return the error message for a line whose id was already used by the transaction `first`.
+
+    `height` is the block in which `first` settled, or None if that is not known locally.
+    """
     name = line.id_text
     if not isinstance(first, Transfer | Payment):
-        return f"{name} was signed before for something else than a payment: give this one a new id"
+        return (
+            f"{name} was already used for a transaction that is not a payment; give this line a "
+            "new id"
+        )
     was = f"{terms.text(first.amount_minor, first.asset)} {first.asset} to {first.creditor.hex()}"
     now = f"{terms.text(line.amount_minor, line.asset)} {line.asset}"
     if first.creditor != line.creditor:
         now += f" to {line.creditor.hex()}"
-    beside = f"under a new id {now} is paid as well"
+    beside = f"a new id would pay {now} in addition"
     if height is not None:
         where = f" in block {height}" if height else ""
         return f"{name} already paid {was}{where}; {beside}"
-    may = "it may be paid, or may still settle" if now_ms <= first.valid_until_ms else "it may be paid"  # fmt: skip
+    may = "it may have been paid, or may still settle" if now_ms <= first.valid_until_ms else "it may have been paid"  # fmt: skip
     ask = f"tallystick receipt show {line.account.hex()} {quote(name)}"
-    return f"{name} was signed before for {was}, and its outcome is not known here: {may} (ask: {ask}); {beside}"
+    return (
+        f"{name} was already signed for {was}, and the outcome is not known locally: {may} (check "
+        f"with: {ask}); {beside}"
+    )
 
 
 def used_up(id_text: str, reason: str) -> str:
-    """What to do about a line that was corrected after it was rejected."""
-    return f"{id_text} was rejected before ({reason}), and its id is used up: nothing was paid; say --pay-rejected to pay the line under a new id"
+    """Return the error message for a line that was corrected after being rejected."""
+    return (
+        f"{id_text} was rejected before ({reason}), so its id cannot be reused. Nothing was paid; "
+        "pass --pay-rejected to pay the line under a new id"
+    )

@@ -1,7 +1,9 @@
-"""The journal beside a payment file: which bytes were signed for which line, and in which block they settled.
+"""The journal of a payment file, which records each line's signed transaction and the block in
+which it settled.
 
-With it `pay --file` can be resumed at any time: a line that was signed is never signed again while its first bytes may still
-settle, even after the ledger has forgotten the id. One JSON object per line, appended and synced before anything is sent.
+The journal lets `pay --file` resume at any time. A line is never signed again while its original
+transaction can still settle, even after the ledger stops reserving the id. The format is one JSON
+object per line, appended and synced before anything is sent.
 """
 
 import os
@@ -25,16 +27,20 @@ from tallystick.wallet.transport.network_file import read_bounded
 
 ENTRY_BYTES_MAX = 2 * bounds.TRANSACTION_BYTES_MAX + 64
 FILE_BYTES_MAX = LINES_MAX * 1_024
-"""A usual entry has about 500 bytes; several attempts of one line fit."""
+"""Maximum journal size. A typical entry is about 500 bytes, so this allows several attempts per
+line.
+"""
 
 Key = tuple[bytes, bytes]
-"""(account, id)."""
+"""A payment's key: (account, id)."""
 
 NO_NAMES: Mapping[Key, str] = MappingProxyType({})
 
 
 class _Entry(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What was signed (`raw`, with the id as the payment file writes it), or that it settled (`settled`, its digest)."""
+    """One journal record: either a signed transaction (`raw`) with its id as written in the payment
+    file, or the digest of a settled one (`settled`).
+    """
 
     raw: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$", max_length=ENTRY_BYTES_MAX)] = ""
     id: Annotated[str, Meta(max_length=FIELD_LENGTH_MAX)] = ""
@@ -48,21 +54,26 @@ _encoder = msgspec.json.Encoder()
 
 @dataclass(slots=True)
 class Journal:
-    """`signed`: the latest bytes signed for each (account, id)."""
+    """An open journal. `signed` maps each (account, id) to the transaction most recently signed for
+    it.
+    """
 
     path: Path
     signed: dict[Key, Signed] = field(default_factory=dict)
     names: dict[Key, str] = field(default_factory=dict)
-    """The ids as payment files write them, where the journal says so."""
+    """Each id as written in the payment file, where the journal records it."""
     settled: dict[bytes, int] = field(default_factory=dict)
-    """By digest: the height of the block. What is not in it may have settled all the same."""
+    """Settlement heights by digest. A payment that is missing here may still have settled."""
     _torn_bytes: int = 0
-    """At the end of the file: a line whose writing broke off."""
+    """Length of an incomplete last line left by an interrupted write."""
 
     @classmethod
     def open(cls, path: Path, digester: Digester) -> "Journal":
-        """Read it, or begin one; nothing is written. `BadFile` if it is not a journal of this network. A torn last line does not count:
-        what it was about was never sent."""
+        """Load the journal at `path`, or return an empty one if the file does not exist.
+
+        Nothing is written. An incomplete last line is ignored, because its transaction was never
+        sent. Raises `BadFile` if the file is not a journal for this network.
+        """
         journal = cls(path)
         if not path.exists():
             return journal
@@ -77,19 +88,22 @@ class Journal:
             except (msgspec.DecodeError, Refused) as error:
                 raise BadFile(
                     f"{path}, line {number}: not a journal of this network: {error}",
-                    hint="Without its journal a file may pay twice: look for the right one before you go on.",
+                    hint="Without the correct journal, payments may be made twice. Find it before "
+                    "you continue.",
                 ) from None
         return journal
 
     def note(self, many: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES) -> None:
-        """Append what is about to be sent; durable when this returns. `names`: the ids as the payment file writes them."""
+        """Durably append transactions that are about to be sent. `names` gives their ids as written
+        in the payment file.
+        """
         entries = [(each, names.get(_key(each), "")) for each in many]
         self._append(_Entry(raw=each.raw.hex(), id=name) for each, name in entries)
         for each, name in entries:
             self._keep(each, name)
 
     def note_settled(self, heights: Mapping[bytes, int]) -> None:
-        """Append the blocks of what has settled, by digest; what is known already is left out."""
+        """Append settlement heights by digest, skipping those already recorded."""
         new = {digest: height for digest, height in heights.items() if digest not in self.settled}
         if new:
             self._append(_Entry(settled=each.hex(), height=height) for each, height in new.items())
@@ -118,8 +132,12 @@ def _key(signed: Signed) -> Key:
 
 
 def look_into(path: Path) -> tuple[list[tuple[bytes, str]], dict[bytes, int]]:
-    """What some journal says: the signed bytes, each with the id as the payment file wrote it (or ""), and by digest the blocks in which they
-    settled. Nothing is verified; what is no journal says nothing."""
+    """Read a journal without verifying it, and return its transactions and its settlement heights
+    by digest.
+
+    Each transaction is paired with its id as written in the payment file, or with "". Both results
+    are empty if the file is not a journal.
+    """
     signed: list[tuple[bytes, str]] = []
     settled: dict[bytes, int] = {}
     try:
@@ -135,6 +153,6 @@ def look_into(path: Path) -> tuple[list[tuple[bytes, str]], dict[bytes, int]]:
 
 
 def _whole_lines(path: Path) -> tuple[list[bytes], int]:
-    """The lines, and how many bytes a last one has whose writing broke off."""
+    """Return the file's complete lines, and the length in bytes of an incomplete last line."""
     lines = read_bounded(path, FILE_BYTES_MAX).split(b"\n")
     return lines, len(lines.pop())

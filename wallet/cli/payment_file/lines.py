@@ -1,4 +1,4 @@
-"""What a payment file's line is on the ledger: its key, the payment, and the time that people mean."""
+"""Conversion of payment file lines to ledger keys and transactions."""
 
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -22,7 +22,9 @@ def key_of(line: Line) -> Key:
 def transfer_of(
     wallet: "Wallet", line: Line, now_ms: int = 0, valid_for_ms: int | None = 1
 ) -> "Transfer":
-    """The line as a transaction; without a time, good for comparing intents alone."""
+    """Build the transfer for a line. Without `now_ms`, the result is only suitable for comparing
+    payment details.
+    """
     return transfer(
         wallet.terms,
         account=line.account,
@@ -39,7 +41,7 @@ def transfer_of(
 def holdable_payment_of(
     wallet: "Wallet", line: Line, now_ms: int, valid_for_ms: int | None
 ) -> "Payment":
-    """Return the line as a payment that may be held, at most until its `settle_by`."""
+    """Build a holdable payment for a line. It expires no later than the line's `settle_by`."""
     payment = hold_builder.payment(
         wallet.terms,
         account=line.account,
@@ -56,5 +58,5 @@ def holdable_payment_of(
 
 
 def local_time(time: datetime) -> datetime:
-    """The time with this computer's offset from UTC on that day."""
+    """Return `time` with this computer's UTC offset on that date."""
     return time.astimezone()

@@ -1,7 +1,8 @@
-"""Reads a payment file for one run of `pay --file`, and compares its lines with what the journals say was signed or paid before.
+"""Loads a payment file for `pay --file` and checks its lines against the payments recorded in the
+journals.
 
-Decided here: which lines cannot be paid since their id has another payment already. Not here: which payments look like earlier ones
-under other ids (`earlier`), sending (`payment_file.command`).
+This module finds lines whose id is already used by a different payment. `duplicate_detection` finds
+duplicates under other ids, and `command` sends the payments.
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,31 +38,37 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Desk:
-    """One payment file with its journal and the wallet that pays it."""
+    """State of one `pay --file` run: the payment file, its journal and the paying wallet."""
 
     who: Who
     job: FileJob
     wallet: "Wallet"
     journal: Journal
     moved: dict[Key, Signed] = field(default_factory=dict)
-    """Lines that another file's journal knows: their first bytes."""
+    """Original signed transactions for the lines found in another file's journal."""
     settled: dict[bytes, int] = field(default_factory=dict)
-    """What the journals say of blocks, by digest."""
+    """Settlement heights by digest, as recorded in the journals."""
     repeats: frozenset[int] = frozenset()
-    """Numbers of lines that another file had as the same payments under the same ids, long ago."""
+    """Numbers of the lines that another file sent long ago with the same id and details."""
     ends: dict[Key, End] = field(default_factory=dict)
-    """What the network says of lines that no journal here knows."""
+    """Outcomes reported by the network for lines that are in no local journal."""
     others: dict[int, str] = field(default_factory=dict)
-    """Lines that were not rejected, when only those are paid that were."""
+    """Messages by line number, for lines that `--pay-rejected` skips because they were not
+    rejected.
+    """
     asked_ms: int = 0
-    """When the network was asked. Deadlines count from then: what was paid since under the same id makes the ledger refuse the second one."""
+    """Time at which the network was queried.
+
+    Deadlines are computed from this time, so the ledger rejects a duplicate of any payment that was
+    made under the same id since then.
+    """
     rejected: dict[tuple[str, str], str] | None = None
-    """What the last results say of rejections; None: not read yet."""
+    """Rejection reasons from the last results file, or None if that file has not been read yet."""
     directory: Directory = field(default_factory=Directory)
-    """Whom the file's payees are, as far as it does not name them by their accounts."""
+    """Directory entries for the payees that the file does not identify by account id."""
 
     def read(self, content: bytes, account: "AccountId | None") -> PaymentFile:
-        """The file's payments. What the journals know otherwise is a fault of its line."""
+        """Parse the payment file, and mark the lines that conflict with a journal as errors."""
         self.settled = dict(self.journal.settled)
         payments = self._parsed(content, account)
         if not self.job.pay_rejected:
@@ -81,7 +88,8 @@ class Desk:
             if (sentence := self._conflict(line, found.taken))
         }
         if self.job.pay_rejected:
-            faults = {}  # whoever corrects a rejected line pays it under a new id, and all ids are looked up
+            # corrected lines are paid under new ids, and every id is looked up on the ledger
+            faults = {}
         elif not self.job.new_payments:
             self.moved, self.repeats = found.moved, frozenset(found.repeated)
             self.settled |= found.settled
@@ -92,14 +100,16 @@ class Desk:
         return with_faults(replace(payments, remarks=tuple(remarks)), faults)
 
     def _as_corrected(self, line: Line) -> Line:
-        """Return a line under the id of its last attempt, if it was rejected, corrected and sent again from this file; else as it is."""
+        """Return the line with its latest retry id if it was rejected, corrected and resent from
+        this file. Otherwise return it unchanged.
+        """
         if key_of(line) not in self.journal.signed or self._was_signed(line):
             return line
         later = (attempt_of(line, attempt) for attempt in range(ATTEMPTS_MAX, 0, -1))
         return next(filter(self._was_signed, later), line)
 
     def _was_signed(self, line: Line) -> bool:
-        """Whether the journal has this very payment under the line's id."""
+        """Return whether the journal contains this exact payment under the line's id."""
         from tallystick.network.wire.transactions.codec import decode
 
         earlier = self.journal.signed.get(key_of(line))
@@ -108,13 +118,16 @@ class Desk:
         )
 
     def _parsed(self, content: bytes, account: "AccountId | None") -> PaymentFile:
-        """The file's content. If an asset is not known, the network is asked for those that were added since it began; if a payee is named
-        otherwise than by his account, the bank's directory."""
+        """Parse the payment file, querying the network where necessary.
+
+        Unknown assets are looked up among those added since genesis. Payees that are not given as
+        account ids are looked up in the bank's payee directory.
+        """
         named: set[str] = set()
 
         def no_account(text: str) -> "AccountId":
             named.add(text)
-            return parse_account(text)  # which says what is wrong with it
+            return parse_account(text)  # raises an error that explains the problem
 
         payee_of: PayeeOf = no_account
         options = account, self.job.ignored, self.job.sheet, local_time
@@ -123,7 +136,7 @@ class Desk:
             try:
                 self.directory = Directory(self._meant(sorted(named)))
             except WalletError as error:
-                unsure = f"your bank's directory of payees could not be asked: {error.sentence}"
+                unsure = f"could not query your bank's payee directory: {error.sentence}"
                 return replace(payments, remarks=(*payments.remarks, unsure))
             payee_of = self.directory.account_of
             payments = parse(content, self.wallet.terms, *options, payee_of)
@@ -137,9 +150,7 @@ class Desk:
         try:
             self.wallet.terms = self.who.run(added, key=False)
         except WalletError as error:
-            unsure = (
-                f"nobody could say which assets were added since the founding: {error.sentence}"
-            )
+            unsure = f"could not look up the assets added since genesis: {error.sentence}"
             return replace(payments, remarks=(*payments.remarks, unsure))
         return parse(content, self.wallet.terms, *options, payee_of)
 
@@ -150,7 +161,11 @@ class Desk:
         return self.who.run(find, key=False)
 
     def ask(self, payments: PaymentFile) -> PaymentFile:
-        """The file's payments, after the network was asked for those that no journal here knows. `Unreachable` if no node answers."""
+        """Look up on the network the payments that are in no local journal, and return the file
+        with any conflicts marked.
+
+        Raises `Unreachable` if no node responds.
+        """
         from tallystick.wallet.cli.payment_file.network_lookup import look_up
 
         unknown = [
@@ -173,7 +188,11 @@ class Desk:
         return with_faults(payments, _card_faults(fresh) | known.faults)
 
     def only_rejected(self, payments: PaymentFile) -> PaymentFile:
-        """The lines that were rejected, under new ids, and those that are paid; `others` says what is left. `Unreachable` if no node answers."""
+        """Return the file with only its paid lines and its rejected lines, the latter under retry
+        ids.
+
+        The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
+        """
         from tallystick.wallet.cli.payment_file.retry_rejected import Again, rejected_lines
 
         async def look(wallet: "Wallet") -> Again:
@@ -188,7 +207,9 @@ class Desk:
         return with_faults(replace(payments, lines=tuple(again.lines)), again.faults)
 
     def _conflict(self, line: Line, taken: Mapping[Key, Taken]) -> str:
-        """Ids are not reused: why a line cannot be paid whose id was signed before for another payment."""
+        """Return an error message if the line's id was already used for a different payment, or an
+        empty string otherwise.
+        """
         from tallystick.network.wire.transactions.codec import decode
 
         if (earlier := self.journal.signed.get(key_of(line))) is not None:
@@ -209,11 +230,13 @@ class Desk:
         return self.rejected.get((line.account.hex(), line.id_text), "")
 
     def earlier(self, line: Line) -> Signed | None:
-        """What was signed for the line before this run."""
+        """Return the transaction that an earlier run signed for `line`, or None."""
         return self.journal.signed.get(key_of(line)) or self.moved.get(key_of(line))
 
     def note_settled(self, ends: Sequence[End]) -> None:
-        """Keep in the journal what is known to be paid, for the next dry run. The payments do not depend on it."""
+        """Record settled payments in the journal for later dry runs. A write failure only causes a
+        warning, because payments do not depend on these records.
+        """
         heights: dict[bytes, int] = {
             end.reference.digest: end.height or 0 for end in ends if isinstance(end, Settled)
         }
@@ -224,13 +247,17 @@ class Desk:
 
 
 def _card_faults(lines: Sequence[Line]) -> dict[int, str]:
-    """Why payments that nobody knows yet are not made: their ids hold the numbers of payment cards, and banks keep ids."""
+    """Return errors by line number for new payments whose id contains a card number. Banks store
+    ids, so these payments are not sent.
+    """
     numbers = card_numbers_among([line.id_text for line in lines])
     return {lines[each].number: fault_of(lines[each].id_text, "an id") for each in numbers}
 
 
 def with_faults(payments: PaymentFile, faults: Mapping[int, str]) -> PaymentFile:
-    """The file without the lines of these numbers, which have faults of their ids."""
+    """Return the payment file with the lines numbered in `faults` removed and reported as errors in
+    the id column.
+    """
     if not faults:
         return payments
     found = [payments.fault(number, "id", said) for number, said in faults.items()]

@@ -1,8 +1,9 @@
-"""Asks the network what became of payments of a file that this computer's journals do not know: a colleague may have begun the list on another
-one, and a spreadsheet may have changed its ids since.
+"""Looks up on the network the payments of a file that are not in this computer's journals.
 
-Decided here: which lines are paid already, and which must not be paid before a person has looked. Not here: what the journals say
-(`payment_file.duplicate_detection`), and who may say that an id was never used (`wallet.submission.used_ids`).
+A colleague may have started paying the file on another computer, and a spreadsheet may have
+reformatted its ids since. This module determines which lines are already paid and which need manual
+review. `duplicate_detection` checks the journals, and `wallet.submission.used_ids` determines
+whether an id was ever used.
 """
 
 import asyncio
@@ -36,27 +37,31 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 QUESTIONS: Final = 16
-"""Asked at once."""
+"""Maximum number of concurrent lookups."""
 
 FEW: Final = 8
-"""So many are asked for one by one, without a question for all."""
+"""Minimum number of ids for a bulk lookup. Fewer ids are looked up individually."""
 
 RESPELLED_MAX: Final = 100
-"""Lines of a file whose former ids are looked for: a spreadsheet changes the ids of a list in one way."""
+"""Number of lines sampled when searching for reformatted ids. A sample is enough because a
+spreadsheet reformats all ids in the same way.
+"""
 
 
 @dataclass(slots=True)
 class Known:
-    """What the network says of a file's lines."""
+    """Results of looking up a payment file's lines on the network."""
 
     ends: dict[Key, End] = field(default_factory=dict)
-    """What became of the same payment under the same id."""
+    """Outcomes of earlier payments with the same id and details."""
     faults: dict[int, str] = field(default_factory=dict)
-    """By line number: why it is not paid now, and what to do."""
+    """Error messages by line number, for lines that cannot be paid now."""
 
 
 async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]) -> Known:
-    """What became of these lines, which no journal knows. `here`: the keys of all lines of the file."""
+    """Look up on the network the lines that are in no journal. `here` holds the keys of all lines
+    in the file.
+    """
     known = Known()
     found = await outcomes_of(wallet, map(key_of, lines))
     fresh = [line for line in lines if key_of(line) not in found]
@@ -69,7 +74,10 @@ async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]
 
 
 async def outcomes_of(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, ReceiptOutcome]:
-    """The proven outcomes that these (account, id) have ever had; those without one are missing. `Unreachable` if nobody can say."""
+    """Return the verified outcome of each (account, id) pair that has ever been used.
+
+    Unused pairs are omitted. Raises `Unreachable` if no node can answer.
+    """
     found: dict[Key, ReceiptOutcome] = {}
     left = iter(await _look_up_together(wallet, list(keys), found))
 
@@ -91,7 +99,9 @@ async def outcomes_of(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, Receip
 async def _look_up_together(
     wallet: "Wallet", keys: Sequence[Key], found: dict[Key, ReceiptOutcome]
 ) -> Sequence[Key]:
-    """Add to `found` what has settled, as far as it can be had for many at once. Returns the keys that are still open."""
+    """Look up settled payments in bulk and add them to `found`. Return the keys that still need an
+    individual lookup.
+    """
     if len(keys) < FEW:
         return keys
     by_account: dict[bytes, list[bytes]] = defaultdict(list)
@@ -109,7 +119,9 @@ async def _look_up_together(
 async def _paid_again(
     wallet: "Wallet", lines: Iterable[Line], found: Mapping[Key, ReceiptOutcome]
 ) -> dict[Key, ReceiptOutcome]:
-    """Return, for lines whose ids were used up by a rejection, the later attempt that has settled or waits. `found`: their first outcomes."""
+    """Return the settled or held retry of each line whose first attempt failed. `found` holds the
+    outcomes of the first attempts.
+    """
     paid: dict[Key, ReceiptOutcome] = {}
     left = [line for line in lines if _has_failed(found.get(key_of(line)))]
     for attempt in range(1, ATTEMPTS_MAX + 1):
@@ -128,7 +140,9 @@ def _has_failed(outcome: ReceiptOutcome | None) -> bool:
 
 
 def _is_its(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
-    """Whether the outcome is that of the line's payment, under whatever id."""
+    """Return whether `outcome` belongs to a payment with the same details as `line`, ignoring the
+    id.
+    """
     signed = payment_of(outcome)
     return same_intent(signed, transfer_of(wallet, replace(line, id=PaymentId(signed.id))))
 
@@ -136,7 +150,9 @@ def _is_its(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
 def _counting(
     wallet: "Wallet", line: Line, first: ReceiptOutcome, later: ReceiptOutcome | None
 ) -> ReceiptOutcome:
-    """Return the outcome that a line is judged by: that of a later attempt, unless the line says what only the first one said."""
+    """Choose the outcome that applies to a line: that of the retry, unless the line matches only
+    the first attempt.
+    """
     if later is None or (_is_its(wallet, line, first) and not _is_its(wallet, line, later)):
         return first
     return later
@@ -147,12 +163,12 @@ def _judge(wallet: "Wallet", line: Line, first: ReceiptOutcome, known: Known) ->
     sent = sent_as(line, PaymentId(signed.id))
     is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
     if not _is_its(wallet, line, first):
-        if is_recent:  # later, next month's file may use the id again
+        if is_recent:  # after that, a recurring file may reuse the id
             known.faults[line.number] = conflict(wallet, sent, first)
     elif isinstance(first, Settled) and not is_recent:
         known.faults[line.number] = (
-            f"{sent.id_text} paid this already on {day_of(first)}, in block {height}, from another computer:"
-            " leave the line out, or say --new-payments if it is to be paid once more"
+            f"{sent.id_text} was already paid from another computer on {day_of(first)}, in "
+            f"block {height}: remove the line, or pass --new-payments to pay it again"
         )
     else:
         known.ends[key_of(line)] = end_of(first)
@@ -161,11 +177,15 @@ def _judge(wallet: "Wallet", line: Line, first: ReceiptOutcome, known: Known) ->
 async def _look_for_former_ids(
     wallet: "Wallet", lines: Sequence[Line], here: Collection[Key], known: Known
 ) -> None:
-    """Find lines that were sent under an id that a spreadsheet has changed, here or there: 0001 became 1. One that was rejected counts as
-    well, since it may be paid again under the former id."""
+    """Flag lines that were already sent under an id that a spreadsheet has since reformatted, such
+    as 0001 to 1.
+
+    Rejected payments are flagged too, because they may still be retried under the original id.
+    """
     formers = _respelled(_spread(lines, RESPELLED_MAX), here)
     found = await outcomes_of(wallet, {key_of(former) for _, former in formers})
-    if len(lines) > RESPELLED_MAX and found:  # then all lines are looked for in the same way
+    # the sample matched, so check every line for the same reformatting
+    if len(lines) > RESPELLED_MAX and found:
         widths = {len(former.id_text) for _, former in formers if key_of(former) in found}
         formers = _respelled(lines, here, widths)
         found = await outcomes_of(wallet, {key_of(former) for _, former in formers})
@@ -177,26 +197,30 @@ async def _look_for_former_ids(
         if _is_its(wallet, line, outcome):
             ended = "rejected" if _has_failed(outcome) else "made"
             known.faults[line.number] = (
-                f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was {ended} on {day_of(outcome)}, in block {outcome.height}:"
-                " write that id again, or say --new-payments if this is a new payment"
+                f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was "
+                f"{ended} on {day_of(outcome)}, in block {outcome.height}: restore the "
+                "original id, or pass --new-payments if this is a new payment"
             )
 
 
 def _respelled(
     lines: Iterable[Line], here: Collection[Key], widths: Collection[int] = ()
 ) -> list[tuple[Line, Line]]:
-    """Return each line beside itself under every other spelling of its id that the file does not have; of these lengths, if any are named."""
+    """Pair each line with a copy for every alternative spelling of its id that is not in the file.
+
+    If `widths` is not empty, only spellings of those lengths are used.
+    """
     pairs = []
     for line in lines:
         for name in former_spellings(line.id_text):
             if not widths or len(name) in widths:
-                with suppress(Refused):  # in capitals it may be too long for an id
+                with suppress(Refused):  # the uppercase form may be too long for an id
                     pairs.append((line, replace(line, id=parse_id(name), id_text=name)))
     return [(line, former) for line, former in pairs if key_of(former) not in here]
 
 
 def _spread(lines: Sequence[Line], count: int) -> Iterable[Line]:
-    """All lines, or of a long file the first ones and some from everywhere."""
+    """Sample up to `count` lines: half from the start of the file, and the rest evenly spaced."""
     if len(lines) <= count:
         return lines
     first = list(islice(lines, count // 2))
@@ -204,23 +228,25 @@ def _spread(lines: Sequence[Line], count: int) -> Iterable[Line]:
 
 
 def payment_of(outcome: ReceiptOutcome) -> Transaction:
-    """What was signed under the id."""
+    """Decode the signed transaction from an outcome's receipt."""
     return decode(_receipt(outcome).transaction)
 
 
 def _receipt(outcome: ReceiptOutcome) -> Receipt:
-    return present(outcome.receipt, "an outcome that was looked up, without its receipt")
+    return present(outcome.receipt, "a looked-up outcome has no receipt")
 
 
 def end_of(first: ReceiptOutcome) -> End:
-    """The earlier outcome as that of a line; what still waits is not known yet."""
+    """Convert an earlier outcome to the result of a line. A payment that is still held is reported
+    as `Held`.
+    """
     if isinstance(first, Interim):
         return Held(first, "Sent before under this id")
     return before(first)
 
 
 def conflict(wallet: "Wallet", line: Line, first: ReceiptOutcome) -> str:
-    """Why a line cannot be paid under an id that another payment has."""
+    """Return the error message for a line whose id was already used by a different payment."""
     if not isinstance(first, Settled | Interim):
         return used_up(line.id_text, first.reason.code)
     height = first.height if isinstance(first, Settled) else None

@@ -1,4 +1,4 @@
-"""The options of `pay --file`, and where it writes. Paths are checked before anything is signed."""
+"""Options and output paths of `pay --file`. The paths are checked before anything is signed."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +16,7 @@ RESULTS: Final = ".results.csv"
 
 @dataclass(frozen=True, slots=True)
 class FileJob:
-    """The command's options."""
+    """Options of one `pay --file` run."""
 
     file: Path
     skip_bad: bool = False
@@ -25,18 +25,22 @@ class FileJob:
     valid_for_s: int | None = None
     timeout_s: float | None = None
     ignored: tuple[str, ...] = ()
-    """Columns of the file that do not matter."""
+    """Names of the columns to ignore."""
     new_payments: bool = False
-    """What looks like a payment of before is another one."""
+    """Whether suspected duplicates are treated as new payments."""
     dry_run: bool = False
     pay_rejected: bool = False
-    """Only the lines that were rejected, under new ids."""
+    """Whether to pay only the rejected lines, under new ids."""
     sheet: str = ""
-    """Which one of a workbook to pay; empty if there is one only."""
+    """Name of the worksheet to pay. Empty if the workbook has only one."""
     payees: str = ""
-    """The code that a dry run has shown for the payees from the bank's directory."""
+    """Confirmation code that a dry run printed for the payees resolved through the bank's
+    directory.
+    """
     may_wait: bool = False
-    """Whether a line to which a rule objects is held for manual review instead of rejected."""
+    """Whether a payment that breaches an AML rule is held for manual review instead of being
+    rejected.
+    """
 
     @property
     def journal(self) -> Path:
@@ -47,12 +51,15 @@ class FileJob:
         return self.results or self.file.with_name(self.file.name + RESULTS)
 
     def check_paths(self) -> None:
-        """Make the folder for receipts, and raise what would keep the results from being written: `OSError`, or `BadFile` if they would
-        replace what they are about."""
+        """Check that the output files are writable, and create the receipts directory.
+
+        Raises `OSError` if a file cannot be written, or `BadFile` if the results would overwrite
+        the payment file or its journal.
+        """
         if self.results_file.resolve() in (self.file.resolve(), self.journal.resolve()):
             raise BadFile(
-                f"{self.results_file}: the results would replace the file that they are about",
-                hint="Name another file by --results.",
+                f"{self.results_file}: the results would overwrite the payment file or its journal",
+                hint="Choose another file with --results.",
             )
         check_writable(self.journal)
         check_writable(self.results_file, private=True)
@@ -60,8 +67,8 @@ class FileJob:
             try:
                 self.receipts.mkdir(parents=True, exist_ok=True)
             except FileExistsError:
-                sentence = f"{self.receipts} is a file, and receipts need a folder"
-                raise BadFile(sentence, hint="Name a folder by --receipts.") from None
+                sentence = f"{self.receipts} is a file, but receipts need a directory"
+                raise BadFile(sentence, hint="Pass a directory to --receipts.") from None
             check_writable(self.receipts / "receipt.json")
 
 
@@ -71,68 +78,73 @@ def _job(
         typer.Option(
             "--file",
             "-f",
-            help="CSV, xlsx or ods with the columns id, creditor, amount, asset[, account, settle_by].",
+            help="CSV, xlsx or ods file with the columns id, creditor, amount, asset[, account, "
+            "settle_by].",
         ),
     ] = None,
     skip_bad: Annotated[
         bool,
-        typer.Option("--skip-bad", help="With --file: pay the good lines although others are bad."),
+        typer.Option("--skip-bad", help="With --file: skip invalid lines and pay the rest."),
     ] = False,
     ignore_column: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="With --file: a column of the file that does not matter; may be repeated.",
+            help="With --file: column to ignore. May be repeated.",
         ),
     ] = None,
     sheet: Annotated[
         str,
         typer.Option(
             metavar="NAME",
-            help="With --file: the sheet of a workbook to pay, if several have payments.",
+            help="With --file: worksheet to pay, if several contain payments.",
         ),
     ] = "",
     dry_run: Annotated[
         bool,
         typer.Option(
-            "--dry-run", help="With --file: show what would be paid; signs and sends nothing."
+            "--dry-run",
+            help="With --file: show what would be paid, without signing or sending anything.",
         ),
     ] = False,
     new_payments: Annotated[
         bool,
         typer.Option(
             "--new-payments",
-            help="With --file: what looks like a payment of before under another id is a new one.",
+            help="With --file: treat suspected duplicates of earlier payments as new payments.",
         ),
     ] = False,
     pay_rejected: Annotated[
         bool,
         typer.Option(
             "--pay-rejected",
-            help="With --file: pay only the lines that were rejected, under new ids; each is paid once.",
+            help="With --file: retry only the rejected lines, under new ids. Each is paid at most "
+            "once.",
         ),
     ] = False,
     payees: Annotated[
         str,
         typer.Option(
             metavar="CODE",
-            help="With --file: you have seen whom it names by your bank's directory; the dry run shows the code.",
+            help="With --file: confirm the payees resolved through your bank's directory, using "
+            "the code printed by --dry-run.",
         ),
     ] = "",
     results: Annotated[
         Path | None,
         typer.Option(
-            help="With --file: where to write the results, as CSV or, if it ends in .xlsx, for Excel; default beside it."
+            help="With --file: path of the results file (CSV, or Excel if it ends in .xlsx). By "
+            "default it is written next to the payment file."
         ),
     ] = None,
     receipts: Annotated[
-        Path | None, typer.Option(help="With --file: keep every receipt in this folder.")
+        Path | None, typer.Option(help="With --file: save every receipt in this directory.")
     ] = None,
 ) -> FileJob | None:
-    """None without a file."""
+    """Build a `FileJob` from the options, or return None if --file was not given."""
     if file is None:
         if dry_run:
-            raise typer.BadParameter("--dry-run goes with --file")
+            raise typer.BadParameter("--dry-run requires --file")
         return None
     return FileJob(
         file,
@@ -149,4 +161,6 @@ def _job(
 
 
 FileOptions = Annotated[FileJob | None, Group(_job)]
-"""What `pay` takes beside a file; the validity and the time-out are those of one payment too."""
+"""The options of `pay` that apply to payment files. The validity period and timeout are shared with
+single payments.
+"""

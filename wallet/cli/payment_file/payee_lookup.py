@@ -1,7 +1,9 @@
-"""Payees whom a payment file names by name, by IBAN, or by bank and number: whom they are in the bank's directory, and whether a person has seen it.
+"""Resolution and confirmation of payees that a payment file identifies by name, IBAN, or bank and
+account number.
 
-A directory changes, and an entry may be wrong. So nothing is paid to a payee from it until somebody has seen the account that he stands
-for: he says yes at the terminal, or repeats the code that the dry run showed. The code changes with every account behind the names.
+Directory entries can change or be wrong, so the user must confirm the resolved accounts before
+anything is paid. They confirm at the prompt, or by passing the code that a dry run printed. The
+code changes whenever any resolved account changes.
 """
 
 from collections.abc import Mapping
@@ -22,33 +24,35 @@ if TYPE_CHECKING:
 
 CODE_DIGITS: Final = 10
 SHOWN_MAX: Final = 200
-"""Payees on a terminal; whoever pays more of them reads them with --json."""
+"""Maximum number of payees printed to a terminal. --json lists all of them."""
 _NO_ACCOUNT: Final = (
-    "{!r} is neither an account (40 hex digits) nor a payee of your bank's directory"
+    "{!r} is neither an account id (40 hex digits) nor a payee in your bank's directory"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Directory:
-    """Whom the texts of one file mean."""
+    """Results of looking up one payment file's payees in the bank's directory."""
 
     meant: "Mapping[str, Meant]" = field(default_factory=dict)
 
     def account_of(self, text: str) -> "AccountId":
-        """The account of a payee. `Refused` with a sentence if nobody is called so, or several are."""
+        """Return the account of the payee named `text`. Raises `Refused` if no payee or more than
+        one matches.
+        """
         meant = self.meant.get(text)
         if meant is None or not meant.payees:
             why = f"{text!r} {meant.fault}" if meant and meant.fault else _NO_ACCOUNT.format(text)
             raise Refused(RejectReason.BAD_FIELD, why)
         if meant.account is None:
             several = " or ".join(each.own or each.party.account for each in meant.payees)
-            sentence = f"{text!r} may be {several}: write the one that you mean"
+            sentence = f"{text!r} is ambiguous; specify one of {several}"
             raise Refused(RejectReason.BAD_FIELD, sentence)
         return meant.account
 
     @property
     def rows(self) -> list[dict[str, Any]]:
-        """Each text that means one payee, and who that is."""
+        """One row of payee details for each name that resolves to exactly one payee."""
         return [
             {
                 "named": text,
@@ -64,12 +68,14 @@ class Directory:
 
     @property
     def code(self) -> str:
-        """Stands for these texts with these accounts, and no others; empty if there are none."""
+        """Confirmation code derived from the payee names and their resolved accounts. Empty if
+        there are none.
+        """
         said = "\n".join(f"{row['account']} {row['named']}" for row in self.rows)
         return sha256(said.encode()).hexdigest()[:CODE_DIGITS] if said else ""
 
     def show(self) -> None:
-        """Who is who, for the person who pays."""
+        """Print the resolved payees as a table."""
         columns = ("named", "payee", "bank", "account", "since", "by")
         rows = [row | {"since": moment(row["since_ms"])[:16]} for row in self.rows]
         show_table(columns, [[row[name] for name in columns] for row in rows[:SHOWN_MAX]])
@@ -77,22 +83,26 @@ class Directory:
             typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
 
     def check_seen(self, code: str, json: bool) -> None:
-        """Return if a person has seen these payees: the code is theirs, or he says so now. Else the command ends, and nothing is sent."""
+        """Require the user to confirm the resolved payees, by confirmation code or at the prompt.
+        Otherwise exit without sending anything.
+        """
         if not self.rows or code.strip().lower() == self.code:
             return
-        changed = "These are not the payees that were seen. " if code else ""
+        changed = "The confirmation code does not match these payees. " if code else ""
         if json or len(self.rows) > SHOWN_MAX or not is_somebody_there():
             raise BadFile(
-                f"{changed}The file names payees by your bank's directory, and nobody has seen whom that pays",
-                hint="Look at them with --dry-run, which shows a code; then say --payees CODE. Nothing was sent.",
+                f"{changed}The file uses payees from your bank's directory, and they have not "
+                "been confirmed",
+                hint="Review them with --dry-run, then pass the code that it prints as --payees "
+                "CODE. Nothing was sent.",
             )
         for row in self.rows:
             since = f"in the directory since {moment(row['since_ms'])[:16]}, by {row['by']}"
             said = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
             typer.echo(harmless(said), err=True)
-        if not typer.confirm(f"{changed}Are these the payees whom you mean?", err=True):
+        if not typer.confirm(f"{changed}Are these the correct payees?", err=True):
             typer.echo(
-                "Nothing was sent. Correct the file, or the directory (tallystick payees).",
+                "Nothing was sent. Correct the file or the payee directory (tallystick payees).",
                 err=True,
             )
             raise typer.Exit(USAGE)

@@ -1,7 +1,7 @@
-"""Writes the results of a payment file: the results file, the receipts, and the summary at the terminal.
+"""Output of `pay --file`: the results file, the receipts and the terminal summary.
 
-Decided here: the words and columns for each line's end. A results file is opened in a spreadsheet, so no text in it may become a
-formula there. After sending, what cannot be written is a warning: the payments' outcome counts.
+Results files are opened in spreadsheets, so text is escaped to prevent formula injection. A write
+failure after sending is only a warning, because the exit code must reflect the payments' outcomes.
 """
 
 import codecs
@@ -42,7 +42,7 @@ from tallystick.wallet.transport.network_file import read_bounded
 End = FinalOutcome | WalletError
 
 SHOWN_MAX: Final = 50
-"""Lines on a terminal; --json gives all."""
+"""Maximum number of lines printed to a terminal. --json lists all of them."""
 
 COLUMNS: Final = (
     "line", "id", "account", "outcome", "reason", "height", "detail", "payer", "payee", "amount", "asset",
@@ -51,13 +51,15 @@ COLUMNS: Final = (
 WIDTHS: Final = {
     "line": 6, "id": 24, "amount": 16, "asset": 6, "outcome": 10, "reason": 22, "detail": 60, "height": 9, "payee": 42, "account": 42,
 }  # fmt: skip
-"""The columns of a workbook, which people read, with their widths in characters."""
+"""Columns of an .xlsx results file, with their widths in characters."""
 
 _SIGNED: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")
 
 
 def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
-    """Who pays how much to whom, as the file says it."""
+    """Return the result columns that come from the payment file: line, id, payer, payee, amount and
+    asset.
+    """
     return {
         "line": line.number,
         "id": line.id_text,
@@ -70,7 +72,10 @@ def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
 
 
 def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
-    """One payment and its end. `outcome`: settled, rejected, expired, held, unknown, refused or error."""
+    """Return the results row for one payment.
+
+    Its `outcome` is settled, rejected, expired, held, unknown, refused or error.
+    """
     row = payment_row(line, terms)
     if isinstance(end, Held):
         held = end.outcome
@@ -117,16 +122,21 @@ def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
 
 
 def limit_says(finding: RuleFinding, terms: Terms, asset: str) -> str:
-    """The limit that rejected a payment; of a limit for a time also what it still lets out."""
+    """Describe the limit that rejected a payment. For a rolling limit, include the remaining
+    headroom.
+    """
     limit = f"The limit is {terms.text(finding.threshold_minor, asset)} {asset}"
     if finding.rule != Bound.ROLLING.value:
         return f"{limit}."
     left = terms.text(max(0, finding.headroom_minor), asset)
-    return f"{limit}, and {left} may still leave the account."
+    return f"{limit}, and the account can still send {left}."
 
 
 def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, Any]]) -> bool:
-    """Write the results file: complete at every run, so that the last one tells it all. False after a warning."""
+    """Write the results file, or print a warning and return False if that fails.
+
+    Every run rewrites the file in full, so it always covers every line.
+    """
     skipped = [
         {"line": fault.line, "outcome": "skipped", "detail": fault.sentence}
         for fault in payments.faults
@@ -142,8 +152,11 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
 
 
 def rejections(results: Path) -> dict[tuple[str, str], str]:
-    """(account, id) → why, for what an earlier run was told is rejected: nothing was paid under these ids, and nothing ever will be. An id
-    that was taken is left out, since another payment has it."""
+    """Return the rejection reasons in a results file, by (account, id).
+
+    Nothing was or will be paid under these ids. ID_TAKEN rejections are omitted, because another
+    payment has used that id.
+    """
     return {
         (row.get("account") or "", row["id"]): row.get("reason") or ""
         for row in rows_in(results)
@@ -152,7 +165,9 @@ def rejections(results: Path) -> dict[tuple[str, str], str]:
 
 
 def rows_in(results: Path) -> list[dict[str, str]]:
-    """Return the rows of a results file, each with its id as the payment file has it; none if it cannot be read."""
+    """Read the rows of a results file, with ids restored to their form in the payment file. Return
+    an empty list if the file is unreadable.
+    """
     try:
         content = read_bounded(results, FILE_BYTES_MAX)
         if content.startswith(ZIP):
@@ -166,26 +181,27 @@ def rows_in(results: Path) -> list[dict[str, str]]:
 
 
 def write_receipts(folder: Path, ends: Sequence[End]) -> None:
-    """One file for each receipt, named after the payment's id."""
+    """Write each receipt to `folder`, in a file named after the payment id."""
     from tallystick.network.proofs.json_format import receipt_to_bytes
 
     path = folder
     try:
         for end in ends:
             if not isinstance(end, WalletError) and end.receipt is not None:
-                # Not synced one by one, since there are many: whoever loses some runs the command again.
+                # No fsync per file, because there can be many. Rerunning the command restores lost
+                # receipts.
                 path = folder / f"{end.reference.id.hex()}.json"
                 path.write_bytes(receipt_to_bytes(end.receipt))
     except OSError as error:
         warn_not_written(error)
         with suppress(OSError):
-            path.unlink()  # half a receipt looks like a forged one
+            path.unlink()  # a truncated receipt would look forged
 
 
 def show_summary(
     job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, Any]], json: bool, written: bool
 ) -> None:
-    """How many payments came to which end."""
+    """Print the number of payments with each outcome, and the next steps."""
     if json:
         skipped = [{"line": each.line, "sentence": str(each)} for each in payments.faults]
         show_json(
@@ -206,15 +222,16 @@ def show_summary(
     show_table(("outcome", "reason", "payments"), _in_words(rows))
     for fault in payments.faults[:SHOWN_MAX]:
         typer.secho(f"skipped: {harmless(fault)}", fg="yellow", err=True)
-    where = f"Each line's outcome: {job.results_file}. " if written else ""
-    typer.echo(f"{where}To go on or ask again, run the same command.")
+    where = f"Results for each line: {job.results_file}. " if written else ""
+    typer.echo(f"{where}Run the same command again to resume or refresh the results.")
     if any(row["outcome"] == "held" for row in rows):
         typer.echo(
             "Held payments await manual review, with their funds reserved. Do not pay them again."
         )
     if any(row["outcome"] in ("rejected", "expired") and row.get("height") for row in rows):
         typer.echo(
-            "What was rejected is not paid: mend its cause, and --pay-rejected pays it under a new id."
+            "Rejected payments were not paid. Fix the cause, then use --pay-rejected to retry "
+            "them under new ids."
         )
 
 
@@ -224,7 +241,9 @@ def _counted(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
 
 
 def _in_words(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
-    """The same for people: what was paid already stands apart from what this run paid."""
+    """Count the outcomes for the summary table, listing previously paid lines separately from those
+    paid in this run.
+    """
     heights = [row["height"] for row in rows if row.get("settled_before")]
     counted = _counted([row for row in rows if not row.get("settled_before")])
     if not heights:
@@ -235,10 +254,12 @@ def _in_words(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
 
 
 def warn_not_written(error: OSError) -> None:
-    """After sending, the payments' outcome counts, and not the disk's."""
+    """Warn that an output file could not be written. The exit code still reflects the payments'
+    outcomes.
+    """
     sentence = harmless(bad_path(error).sentence)
     typer.secho(f"warning: not written: {sentence}", fg="yellow", err=True)
-    typer.echo("         What the payments came to is not changed by that.", err=True)
+    typer.echo("         The outcomes of the payments are not affected.", err=True)
 
 
 def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
@@ -247,12 +268,14 @@ def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
     writer.writeheader()
     writer.writerows({name: _as_text(value) for name, value in row.items()} for row in rows)
     content = text.getvalue().encode()
-    # Without a mark Excel shows März as MÃ¤rz.
+    # Without a byte order mark, Excel shows März as MÃ¤rz.
     return content if content.isascii() else codecs.BOM_UTF8 + content
 
 
 def _as_text(value: object) -> object:
-    """The same, with an apostrophe before what a spreadsheet would run. A number with a sign is no formula."""
+    """Prefix a value with an apostrophe if a spreadsheet would evaluate it as a formula. Signed
+    numbers are left unchanged.
+    """
     return guarded(value) if isinstance(value, str) and not _SIGNED.fullmatch(value) else value
 
 

@@ -1,7 +1,8 @@
-"""Finds the lines of a payment file that were rejected, and pays them under new ids.
+"""Finds the rejected lines of a payment file and assigns new ids for retrying them.
 
-The new ids follow from the old ones (`wallet.core.retry_ids`) and every attempt is looked up on the ledger, so a line is paid once, however
-often and on whatever computer the command is run.
+Retry ids are derived from the original id (`wallet.core.retry_ids`), and every attempt is looked up
+on the ledger. A line is therefore paid at most once, no matter how often or on which computer the
+command runs.
 """
 
 from collections.abc import Sequence
@@ -25,25 +26,27 @@ from tallystick.wallet.core.tx_builder import same_intent
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
-NOT_SENT = "was not paid or rejected yet: the command without --pay-rejected pays it"
+NOT_SENT = "has not been paid or rejected yet; run the command without --pay-rejected to pay it"
 
 
 @dataclass(slots=True)
 class Again:
-    """What is to be done about the lines that were rejected."""
+    """The plan for retrying the rejected lines of a payment file."""
 
     lines: list[Line] = field(default_factory=list)
-    """Those that were rejected, each with the new id under which it is paid; and those that were paid in the first place."""
+    """Rejected lines, each with its retry id, and lines that were paid on the first attempt."""
     ends: dict[Key, End] = field(default_factory=dict)
-    """What became of those that are paid already."""
+    """Outcomes of the lines that are already paid."""
     faults: dict[int, str] = field(default_factory=dict)
-    """By line number: why a line is not paid again."""
+    """Error messages by line number, for lines that cannot be retried."""
     others: dict[int, str] = field(default_factory=dict)
-    """By line number: lines that nobody has sent yet."""
+    """Messages by line number, for lines that have never been sent."""
 
 
 async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> Again:
-    """Find the lines that were rejected, however often, and the next id for each: the first one under which nothing was ordered yet."""
+    """Find the rejected lines and give each the first retry id that has not been used on the
+    ledger.
+    """
     again = Again()
     left = list(lines)
     for attempt in range(ATTEMPTS_MAX + 1):
@@ -53,7 +56,7 @@ async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> Again:
         for line, each in tried:
             first = found.get(key_of(each))
             if first is not None and not isinstance(first, Settled | Interim):
-                left.append(line)  # rejected or expired, and the id is used up
+                left.append(line)  # rejected or expired, which consumes the id
             elif first is None and not attempt:
                 again.others[line.number] = f"{line.id_text} {NOT_SENT}"
             elif first is None:
@@ -66,6 +69,6 @@ async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> Again:
         if not left:
             break
     for line in left:
-        again.faults[line.number] = f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times: give it a new id"  # fmt: skip
+        again.faults[line.number] = f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"  # fmt: skip
     again.lines.sort(key=lambda line: line.number)
     return again

@@ -46,7 +46,11 @@ async def test_both_banks_show_the_same_message_and_a_changed_one_does_not_verif
     file.write_bytes(content)
     said = CliRunner().invoke(app, ["verify", str(file), "--genesis", str(genesis)])
     assert said.exit_code == 0, said.output
-    for part in ("VERIFIED: this message is the payment's", "1250.75 EUR", "Boulangerie Petit"):
+    for part in (
+        "VERIFIED: this message belongs to the payment",
+        "1250.75 EUR",
+        "Boulangerie Petit",
+    ):
         assert part in said.output
     file.write_bytes(content.replace(b"Boulangerie Petit", b"Boulangerie Grand"))
     said = CliRunner().invoke(app, ["verify", str(file), "--genesis", str(genesis)])

@@ -1,0 +1,43 @@
+"""Groups the top-level commands in `tallystick --help` by who uses them."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from typer.core import TyperGroup
+
+SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
+    "Payers and apps": (
+        "pay", "request", "request-status", "refund", "watch", "account", "payees", "keys", "approval",
+    ),
+    "Compliance": ("waiting", "rules", "fraud", "people"),
+    "Governance": ("change", "issue", "members"),
+    "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
+    "Services and integrations": ("books", "iso", "relay", "web3"),
+    "Auditors": ("receipt", "record", "checkpoint", "evidence"),
+}  # fmt: skip
+"""Command names by section heading, in display order. Add every new top-level command here."""
+
+FALLBACK_SECTION: Final = "Other commands"
+"""Heading for commands that are missing from `SECTIONS`, so that the help never hides one."""
+
+
+class SectionedHelp(TyperGroup):
+    """A command group whose help lists its commands under the headings of `SECTIONS`."""
+
+    # Typer's context and formatter classes are private, hence `Any`.
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Write one section per audience, omitting commands that are hidden or not installed."""
+        visible = {name: each for name, each in self.commands.items() if not each.hidden}
+        name_width = max(map(len, visible), default=0)
+        help_width = formatter.width - name_width - 4
+        listed = {name for names in SECTIONS.values() for name in names}
+        sections = {**SECTIONS, FALLBACK_SECTION: tuple(sorted(visible.keys() - listed))}
+        for heading, names in sections.items():
+            rows = [
+                (name.ljust(name_width), visible[name].get_short_help_str(2 * help_width))
+                for name in names
+                if name in visible
+            ]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
