@@ -174,7 +174,7 @@ class HeldPaymentsDemo:
         said = self.page(self.waiting["refused"])
         for sentence in said:
             self.stage.tell(sentence)
-        told = any("in the next payment" in sentence for sentence in said)
+        told = any("for the next payment" in sentence for sentence in said)
         return self.stage.check(told, "the page shows the reason and how much she can still send")
 
     # -- helpers --

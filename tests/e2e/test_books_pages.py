@@ -157,7 +157,7 @@ def test_a_clerk_keeps_payees_on_a_phone(
         if AXE.is_file():
             assert faults(tab) == []
         tab.get_by_role("button", name="Remove Åsa & Söhne").click()
-        expect(tab.get_by_role("status")).to_contain_text("Removed")
+        expect(tab.get_by_role("status")).to_contain_text("Payee removed")
 
 
 def test_nothing_scrolls_sideways_on_the_smallest_phone(
@@ -189,11 +189,11 @@ def test_by_keyboard_alone_somebody_finds_why_his_payment_was_rejected(
 
     with signed_in(browser, stage, stage.bank(day.alice)) as tab:
         tab.goto(address(stage, f"/accounts/{day.alice.account.hex()}"))
-        tab_to(tab, re.compile("Go to the content"))
+        tab_to(tab, re.compile("Skip to content"))
         tab.keyboard.press("Enter")
         tab_to(tab, re.compile("cause-"))
         tab.keyboard.press("Enter")
-        expect(tab.locator(".notice")).to_contain_text("What to do now.")
+        expect(tab.locator(".notice")).to_contain_text("Next step:")
 
 
 def test_without_scripts_everything_is_there(
@@ -202,11 +202,11 @@ def test_without_scripts_everything_is_there(
     with signed_in(browser, stage, stage.bank(day.alice), java_script_enabled=False) as tab:
         tab.goto(address(stage, f"/accounts/{day.alice.account.hex()}?asset=USD"))
         expect(tab.locator(".chart")).to_be_hidden()
-        tab.get_by_text("The same as a table").click()
+        tab.get_by_text("View as table").click()
         expect(tab.locator("#day-figures")).to_be_visible()
         tab.fill("#find", "birch")
-        tab.get_by_role("button", name="Find").click()
-        expect(tab.locator("h1")).to_contain_text("Found for")
+        tab.get_by_role("button", name="Search").click()
+        expect(tab.locator("h1")).to_contain_text("Results for")
 
 
 def test_a_payment_shows_while_the_page_is_open_but_not_under_somebodys_hands(

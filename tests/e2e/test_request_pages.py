@@ -54,10 +54,10 @@ def test_a_link_is_paid_once_from_two_tabs_and_the_shop_knows_the_order(network,
         till.fill("#amount", "12.50")
         till.select_option("#asset", "USD")
         till.fill("#badge", badge[:-2])
-        till.click("text=Make the request")
+        till.click("text=Create request")
         expect(till.get_by_role("alert")).to_contain_text("missing or mistyped")
         till.fill("#badge", badge)
-        till.click("text=Make the request")
+        till.click("text=Create request")
         expect(till.locator(".qr svg")).to_be_visible()
         link = till.locator("dl a").get_attribute("href")
 
@@ -65,13 +65,13 @@ def test_a_link_is_paid_once_from_two_tabs_and_the_shop_knows_the_order(network,
         tab.goto(link)
         tab.fill("#token", token)
         tab.click("main button")
-        expect(tab.locator("h1")).to_contain_text("Corner Shop asks for 12.50 USD")
+        expect(tab.locator("h1")).to_contain_text("Corner Shop requests 12.50 USD")
         other = context.new_page()
         other.goto(link)
         for each in (tab, other):
             expect(each.locator("dl")).to_contain_text("order-1001")
             each.select_option("#payer", anna.hex())
-            each.click("text=See what you sign")
+            each.click("text=Review payment")
         for each in (tab, other):
             sign_and_pay(each)
             expect(each.locator("h1")).to_contain_text("bank-a paid 12.50 USD to bank-b")
@@ -80,7 +80,7 @@ def test_a_link_is_paid_once_from_two_tabs_and_the_shop_knows_the_order(network,
         other.goto(link)
         expect(other.locator("dl")).to_contain_text("order-1001")
         other.select_option("#payer", anna.hex())
-        other.click("text=See what you sign")
+        other.click("text=Review payment")
         other.wait_for_url("**/payments/*")
         browser.close()
     assert not [

@@ -1,1 +1,3 @@
-"""What the books say over HTTPS: routes, exports and streams, in the frame that they share with the nodes' interface."""
+"""HTTPS API of the books service: routes, exports and event streams. It uses the same server
+framework as the node API.
+"""

@@ -1,4 +1,6 @@
-"""The HTTP interface of the books: its routes, each with its handler, in the frame that all our servers share."""
+"""Assembles the books service's HTTP application from its routes and handlers, using the shared
+server framework.
+"""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from types import MappingProxyType
@@ -65,19 +67,21 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     }
 )
 
-AGAIN: Final = "Ask again in a moment."
+AGAIN: Final = "Try again in a moment."
 VOICE: Final = Voice(
     titles={
-        RejectReason.OVERLOADED: "The books are busy.",
-        RejectReason.QUOTA_SPENT: "The quota is spent.",
-        RejectReason.NOT_READY: "The books cannot answer that yet.",
+        RejectReason.OVERLOADED: "The books service is overloaded.",
+        RejectReason.QUOTA_SPENT: "Rate limit exceeded.",
+        RejectReason.NOT_READY: "The books service is not ready for this request yet.",
     },
     nothing_done=AGAIN,
     outcome_open=AGAIN,
-    failed="The books failed to answer; their log has the cause.",
-    stopped="The books' database does not answer, or they stop.",
+    failed="Internal error in the books service; see its log for the cause.",
+    stopped="The books service cannot reach its database or is shutting down.",
 )
-"""How refusals are worded: the books take no payments, so any request may be repeated."""
+"""Wording of error responses. The books service accepts no payments, so every request can be
+retried.
+"""
 
 
 def make_books_app(
@@ -86,7 +90,9 @@ def make_books_app(
     routes: Sequence[Route] = ROUTES,
     handlers: Mapping[str, Handler] = HANDLERS,
 ) -> web.Application:
-    """The application that serves `routes`, and whatever pages are added to it before it starts."""
+    """Create the aiohttp application that serves `routes`. Web pages can be added to it before it
+    starts.
+    """
     app = make_frame(front, routes, handlers)
     app[BOOKS] = parts
     app[GAUGES] = BooksGauges(parts.registry)
@@ -102,7 +108,7 @@ def make_books_app(
 
 
 async def _tell_webhooks(app: web.Application) -> AsyncIterator[None]:
-    """While the books are served, webhooks are told what happens."""
+    """Run the webhook delivery worker for the lifetime of the application."""
     parts = app[BOOKS]
     sending = app[user_data.SENDING] = Sending(parts.webhooks)
     if not parts.webhooks:

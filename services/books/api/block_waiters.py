@@ -1,7 +1,9 @@
-"""Wakes requests that wait for a new block: streams, and clients that want an answer from a certain height on.
+"""Wakes requests that are waiting for a new block: event streams, and queries with a minimum
+height.
 
-While any request waits, one task reads the height of the books every `LOOK_S` and the accounts in which new blocks moved something. Only
-requests about these accounts wake. Not here: what a stream then reads (`event_streams`).
+While any request is waiting, one task polls the indexed height every `LOOK_S` seconds, along with
+the accounts that new blocks affected. Only requests for those accounts are woken. `event_streams`
+then reads the events.
 """
 
 import asyncio
@@ -23,33 +25,37 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 LOOK_S: Final = 0.05
-"""Seconds between two reads of the height. A payment waits half of that on average."""
+"""Seconds between polls of the height. On average, this delays a payment's event by half that
+time.
+"""
 AWAY_S: Final = 1.0
-"""The same while the database does not answer."""
+"""Seconds between polls while the database is unavailable."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 @dataclass(eq=False, slots=True)
 class Waiter:
-    """One request that waits."""
+    """A request that is waiting for new blocks."""
 
     concerned: Callable[[frozenset[bytes]], bool]
-    """Returns whether a change in these accounts concerns the request."""
+    """Returns whether a change to the given accounts is relevant to the request."""
     level: int
     """The request has seen everything up to this height."""
     news: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when there may be something new above `level`."""
+    """Set when there may be new events above `level`."""
 
 
 class Watch:
-    """The height of the books, and who waits for it. A server has one."""
+    """Polls the indexed height and wakes the requests that are waiting for it. There is one per
+    server.
+    """
 
     def __init__(self, books: Books, look_s: float = LOOK_S) -> None:
         self._books = books
         self._look_s = look_s
         self.height = -1
-        """The newest height that was read; -1 before the first time."""
+        """The latest height polled; -1 before the first poll."""
         self._waiting: set[Waiter] = set()
         self._looking: asyncio.Task[None] | None = None
 
@@ -60,7 +66,9 @@ class Watch:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """`work(look, …)` on a state that has block `least`. `Refused(NOT_READY)` if the books do not come to it in `WAIT_S`."""
+        """Run `work(look, …)` on a snapshot that includes block `least`. Raise `Refused(NOT_READY)`
+        if that block is not indexed within `WAIT_S`.
+        """
 
         def run(look: Look) -> tuple[T] | None:
             return (work(look, *args, **kwargs),) if look.as_of.height >= least else None
@@ -72,36 +80,38 @@ class Watch:
                         await waiting.news.wait()
                     await asyncio.sleep(
                         self._look_s
-                    )  # another replica may be behind the one that was seen
+                    )  # the next read may hit a replica that lags the one polled
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY,
-                f"The books have not come to block {least} yet: ask again in a moment.",
+                f"The books service has not indexed block {least} yet. Try again in a moment.",
             ) from None
         return found[0]
 
     @contextmanager
     def wait(self, concerned: Callable[[frozenset[bytes]], bool], level: int) -> Iterator[Waiter]:
-        """Within the `with` block, the waiter's `news` is set as soon as there may be something new above `level`."""
+        """Register a waiter for the duration of the `with` block. Its `news` is set when there may
+        be new events above `level`.
+        """
         waiting = Waiter(concerned, level)
         if self.height > level:
             waiting.news.set()
         self._waiting.add(waiting)
         if self._looking is None:
-            self._looking = in_background(self._look(), "the books' height")
+            self._looking = in_background(self._look(), "block height polling")
         try:
             yield waiting
         finally:
             self._waiting.discard(waiting)
 
     async def close(self) -> None:
-        """Stop reading the height. Requests that still wait are not woken any more."""
+        """Stop polling. Requests that are still waiting will not be woken."""
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.wait([self._looking])
 
     async def _look(self) -> None:
-        """Read the height again and again while any request waits."""
+        """Poll the height for as long as any request is waiting."""
         try:
             while self._waiting:
                 try:
@@ -109,13 +119,15 @@ class Watch:
                     self._tell(height, accounts)
                     await asyncio.sleep(self._look_s)
                 except (OperationalError, Refused) as error:
-                    log.warning("the books' height cannot be read", why=str(error))
+                    log.warning("cannot read the indexed height", why=str(error))
                     await asyncio.sleep(AWAY_S)
         finally:
             self._looking = None
 
     def _tell(self, height: int, accounts: frozenset[bytes] | None) -> None:
-        """Wake the requests that the new blocks concern. The others have seen everything up to the new height."""
+        """Wake the requests that the new blocks affect, and advance the others to the new
+        height.
+        """
         before, self.height = self.height, max(height, self.height)
         if self.height == before:
             return
@@ -127,7 +139,9 @@ class Watch:
 
 
 def _since(look: Look, height: int) -> tuple[int, frozenset[bytes] | None]:
-    """Return the newest height, and the accounts in which blocks after `height` moved something; None: it may be any."""
+    """Return the latest height and the accounts that blocks after `height` affected, or None for
+    the accounts if they are unknown.
+    """
     now = look.as_of.height
     if height < 0 or now <= height:
         return now, None

@@ -1,35 +1,47 @@
-"""Every bound of the books' interface that is not the nodes' own: name, unit, value, reason. A test stands at and over each."""
+"""Limits specific to the books service's API, each with its unit and reason. Each is tested at and
+above its value.
+"""
 
 CONNECTIONS_MAX = 2_048
-"""Open connections of one server: 1,000 streams, and as many clients that ask."""
+"""Maximum open connections per server: enough for 1,000 streams and as many other clients."""
 
 STREAMS_MAX = 1_536
-"""Open streams of one server, so that a quarter of its connections is left to who asks."""
+"""Maximum open streams per server. Leaves a quarter of the connections for ordinary requests."""
 
 STREAMS_PER_PRINCIPAL_MAX = 1_024
-"""Of these, one principal's share: a bank may open one for each of a thousand customers."""
+"""Maximum open streams per principal. A bank can open one for each of 1,000 customers."""
 
 STREAM_UNSENT_BYTES = 64 * 1024
-"""What waits for one subscriber who does not read, in the process and again in the kernel; then he goes on from the database. With what TLS and
-HTTP hold besides, 1,000 of them took 310 MB of the process and 65 MB of the kernel, and 1,000 who wait for news 55 MB."""
+"""Unsent bytes buffered for a slow subscriber, once in the process and once in the kernel. The
+subscriber later catches up from the database.
+
+Including TLS and HTTP buffers, 1,000 stalled subscribers used 310 MB in the process and 65 MB in
+the kernel; 1,000 idle subscribers used 55 MB.
+"""
 
 STREAM_STALLED_S = 900.0
-"""Seconds after which a subscriber who reads nothing at all loses his connection: he resumes where he was."""
+"""Seconds after which a subscriber that reads nothing is disconnected. It can resume from its last
+position.
+"""
 
 STREAM_QUIET_S = 15.0
-"""Seconds between two signs of life on a quiet stream: balancers cut one that is silent for a minute."""
+"""Seconds between heartbeats on an idle stream. Load balancers close connections that are idle for
+a minute.
+"""
 
 PAGES_SHARED_MAX = 64
-"""Pages of events kept for other subscribers who stand at the same place: 100 kB each at most."""
+"""Pages of events cached for subscribers at the same position. Each is at most 100 kB."""
 
 EXPORTS_MAX = 16
-"""Statements that are being sent at once: each reads the database as fast as its client takes them."""
+"""Maximum concurrent exports. Each reads the database as fast as its client downloads."""
 
 EXPORTS_PER_PRINCIPAL_MAX = 4
-"""Of these, one principal's share."""
+"""Maximum concurrent exports per principal."""
 
 PROVEN_STATEMENTS_MAX = 3
-"""Statements with proofs that are being made at once, one of each principal: the longest takes 40 MB."""
+"""Maximum statements with proofs generated concurrently, one per principal. The largest needs 40
+MB.
+"""
 
 EVENTS_WITH_RECEIPTS = 50
-"""Events read at once when each brings its receipt of about 4 kB."""
+"""Events per page when each includes its receipt of about 4 kB."""

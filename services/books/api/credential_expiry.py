@@ -1,4 +1,6 @@
-"""Which files of the books expire: their own certificate, the token by which they read blocks, the nodes' and clients' certificates."""
+"""Lists the books service's expiring credentials: its TLS certificate, its token for reading
+blocks, and node and client certificates.
+"""
 
 from collections.abc import Iterator
 
@@ -8,7 +10,7 @@ from tallystick.services.books.config import BooksConfig
 
 
 def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
-    """Yield when each of them ends."""
+    """Yield the expiry of each credential in the books service's configuration."""
     yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
     yield from expiry_of(CredentialKind.TOKEN, config.name, config.token)
     yield from expiring_clients(config.principals)

@@ -1,4 +1,4 @@
-"""What the handlers of the books' interface share: the database, the clock, the settings."""
+"""Dependencies shared by the API handlers: the database, the clock and the settings."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -32,29 +32,29 @@ def _now_ms() -> int:
 
 @dataclass(frozen=True, slots=True)
 class BooksParts:
-    """One server's parts; handlers find them under `BOOKS`."""
+    """The dependencies of one API server, stored in the application under `BOOKS`."""
 
     books: Books
     watch: Watch
     name: str = "books"
     zone: ZoneInfo = UTC
-    """The network's time zone: days begin at midnight there."""
+    """The network's time zone, which determines when each day starts."""
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
     now_ms: Callable[[], int] = _now_ms
     ready_lag_ms: int = 10_000
-    """Age of the newest block up to which the books count as caught up."""
+    """Maximum age of the latest indexed block at which the service counts as caught up."""
     quiet_s: float = bounds.STREAM_QUIET_S
-    """Seconds between two signs of life on a quiet stream."""
+    """Seconds between heartbeats on an idle stream."""
     version: str = "0"
     webhooks: tuple[str, ...] = ()
-    """Hosts that webhooks may go to; with none, no webhook can be added."""
+    """Allowlist of webhook hosts. If it is empty, webhooks cannot be created."""
 
 
 BOOKS: web.AppKey[BooksParts] = web.AppKey("books", BooksParts)
 
 
 def viewer_in(request: web.Request) -> Viewer:
-    """Return who sent the request, and so what it may see."""
+    """Return the `Viewer` that describes what the request's principal may see."""
     return viewer_of(request[PRINCIPAL])
 
 
@@ -64,7 +64,9 @@ async def ask(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """Return `work(look, …)`, read from one state of the books. It is at least as new as the `min_height` of the request."""
+    """Run `work(look, …)` on a database snapshot that includes the request's `min_height`, and
+    return the result.
+    """
     parts, least = request.app[BOOKS], min_height(request)
     with unknown_while_behind(parts, least):
         return await parts.watch.ask(least, work, *args, **kwargs)

@@ -1,7 +1,8 @@
-"""Makes JSON responses with an ETag, so that a client that asks again gets 304 while its answer is unchanged.
+"""Builds JSON responses with an ETag, so that a repeated request gets a 304 if the result is
+unchanged.
 
-The tag covers everything but `as_of`, which changes with every new block. A header repeats the height that the answer comes from, since a
-304 has no body.
+The ETag covers everything except `as_of`, which changes with every block. A header repeats the
+response's block height, because a 304 has no body.
 """
 
 from collections.abc import Mapping
@@ -17,11 +18,13 @@ from tallystick.services.books.view_models import AsOf
 
 HEIGHT_HEADER: Final = "Tallystick-Height"
 PRIVATE: Final = "private, no-cache"
-"""Only the client itself may keep the answer, and it asks before it uses it again."""
+"""Only the client may cache the response, and it must revalidate before reusing it."""
 
 
 def answer(request: web.Request, model: BaseModel | Mapping[str, Any], as_of: AsOf) -> web.Response:
-    """Return the model, or a document without `as_of`, as JSON, with `as_of` in its field of that name; 304 without a body if the client has this answer."""
+    """Return `model` as a JSON response with `as_of` appended, or a 304 if the client's ETag
+    matches. A mapping must not already contain `as_of`.
+    """
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})
     else:
@@ -41,7 +44,7 @@ def answer(request: web.Request, model: BaseModel | Mapping[str, Any], as_of: As
 
 
 def about(response: web.StreamResponse, as_of: AsOf) -> None:
-    """Add the headers that say how new an answer is, and that only this client may keep it."""
+    """Set the block height header and the private cache headers on `response`."""
     response.headers[HEIGHT_HEADER] = str(as_of.height)
     response.headers[hdrs.CACHE_CONTROL] = PRIVATE
     response.headers[hdrs.VARY] = "Authorization, Accept"

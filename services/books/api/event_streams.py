@@ -1,9 +1,13 @@
-"""Streams of payments as server-sent events (WHATWG HTML, section 9.2), of one account or of all that the client may see.
+"""Streams payments as server-sent events (WHATWG HTML, section 9.2), for one account or all that
+the client may see.
 
-Each subscriber goes through the database page by page, at the speed at which he reads: one who does not read costs a small buffer.
-His position is the `id:` of each event, told at once and while nothing happens, so that a reconnect never begins at "now". Whoever comes back
-from a server that is ahead of this one waits here until it has caught up: an EventSource gives up for good at any answer but 200.
-Not here: when there is something new (`block_waiters`), what an event is (`events`, `serializers`).
+Each subscriber pages through the database at its own pace, so a slow one costs only a small buffer.
+Each event's `id:` is its position. The position is also sent on connect and with each heartbeat, so
+that a reconnect never skips to "now". A client that reconnects from a server that is further ahead
+waits until this one catches up, because an EventSource gives up permanently on any status other
+than 200.
+
+`block_waiters` detects new blocks. `events` and `serializers` build the events.
 """
 
 import asyncio
@@ -40,19 +44,19 @@ from tallystick.services.books.read_snapshot import Look
 LAST_EVENT_ID: Final = "Last-Event-ID"
 KIND: Final = "text/event-stream"
 _RETRY: Final = b"retry: 1000\n"
-"""Milliseconds before a browser connects again."""
+"""Tells browsers how many milliseconds to wait before reconnecting."""
 
 _PIECE_BYTES: Final = 16 * 1024
-"""Written at once: a page of events would go into memory whole."""
+"""Bytes per write. Writing a whole page of events would buffer all of it in memory."""
 
 _EXPIRED_S: Final = 0.05
-"""Clocks may differ by a little about the moment at which a token ends."""
+"""Minimum seconds between token checks. Clocks may disagree slightly about when a token expires."""
 
 log = structlog.get_logger("tallystick.books")
 
 
 class Streams:
-    """All subscribers of one server."""
+    """Tracks the open event streams of one server."""
 
     def __init__(self, watch: Watch, quiet_s: float = bounds.STREAM_QUIET_S) -> None:
         self.watch = watch
@@ -61,20 +65,22 @@ class Streams:
             bounds.STREAMS_PER_PRINCIPAL_MAX,
             bounds.STREAMS_MAX,
             "streams are open",
-            "Close one, or follow several accounts in one.",
+            "Close one, or follow several accounts in a single stream.",
         )
         self.open: set[Waiter] = set()
         self.closing = False
         self._pages: OrderedDict[object, asyncio.Task[Told]] = OrderedDict()
 
     def close(self) -> None:
-        """End every stream. Called before the server stops."""
+        """Signal all streams to end. Called before the server stops."""
         self.closing = True
         for each in self.open:
             each.news.set()
 
     async def read(self, about: Followed, after: Place) -> Told:
-        """Return the events after a place. Subscribers who may see the same and stand at the same place share one read."""
+        """Return the page of events after `after`. Subscribers with the same access and position
+        share one database read.
+        """
         question = replace(about, viewer=replace(about.viewer, name="")), after, self.watch.height
         page = self._pages.get(question)
         if page is None:
@@ -93,17 +99,17 @@ STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
 async def end_streams(app: web.Application) -> None:
-    """End all streams when the server is about to stop, since it would wait for them."""
+    """End all streams at shutdown. Otherwise the server would wait for them."""
     app[STREAMS].close()
 
 
 async def stop_watching(app: web.Application) -> None:
-    """Once nobody waits any more."""
+    """Stop polling for new blocks once all requests have finished."""
     await app[BOOKS].watch.close()
 
 
 async def stream(request: web.Request) -> web.StreamResponse:
-    """Routes `stream` and `account_stream`."""
+    """Serve an event stream for one account, or for all accounts that the caller may read."""
     streams = request.app[STREAMS]
     query = query_of(request, frozenset({"from", "receipts", MIN_HEIGHT}))
     account = path_bytes(request, "account", 20) if "account" in request.match_info else None
@@ -126,10 +132,10 @@ async def stream(request: web.Request) -> web.StreamResponse:
         try:
             await _Subscriber(request, response, streams, waiting, about, after).tell()
         except (ConnectionError, TimeoutError):
-            log.debug("subscriber gone")
+            log.debug("subscriber disconnected")
             _abort(request)
-        except Exception:  # a regular end would say that the server has stopped in order
-            log.exception("a stream failed")
+        except Exception:  # abort, because a clean end would signal an orderly shutdown
+            log.exception("event stream failed")
             _abort(request)
         finally:
             streams.open.discard(waiting)
@@ -137,7 +143,9 @@ async def stream(request: web.Request) -> web.StreamResponse:
 
 
 def bound_unsent(transport: asyncio.Transport | None) -> None:
-    """Let little wait for a client who does not read: here, and in the kernel, which would take 4 MB for each of them."""
+    """Limit the unsent data for a slow client, both in the process and in the kernel, which would
+    otherwise buffer 4 MB per connection.
+    """
     if transport is None:
         return
     transport.set_write_buffer_limits(bounds.STREAM_UNSENT_BYTES)
@@ -152,9 +160,11 @@ def _abort(request: web.Request) -> None:
 
 
 def _begin(look: Look, about: Followed, after: Place | None, least: int) -> Place:
-    """Return the place after which the stream begins: by default the newest, and none before block `least`.
+    """Return the position after which the stream starts: `after` if given, otherwise the end of the
+    latest block or of block `least`, whichever is later.
 
-    `Refused` for an account that the client may not see. Books that are behind him may not know the account yet, so there the stream says it.
+    Raise `Refused` if the client may not see the account. If this server is behind the client, it
+    may not know the account yet, so the stream reports that error later.
     """
     newest = Place(max(look.as_of.height, least), INDEX_MAX)
     begin = after or newest
@@ -173,7 +183,9 @@ class _Subscriber:
     place: Place
 
     async def tell(self) -> None:
-        """Send every event after the subscriber's place, until his token ends or the server stops."""
+        """Send all events after the subscriber's position, until its token expires or the server
+        stops.
+        """
         look_s = self._next_look_s()
         await self._write(_RETRY + self._position())
         try:
@@ -188,14 +200,17 @@ class _Subscriber:
         except Refused as refused:
             await self._end(refused)
             return
-        await self._end(Refused(RejectReason.NOT_READY, "The server stops: connect again."))
+        await self._end(
+            Refused(RejectReason.NOT_READY, "The server is shutting down. Reconnect to continue.")
+        )
 
     async def _tell_some(self) -> bool:
-        """Send the next page of events. Returns whether there are no more for now."""
+        """Send the next page of events. Return True if the subscriber has caught up."""
         try:
             page = await self.streams.read(self.about, self.place)
-        except OperationalError as error:  # he stays, and hears the rest once the database is back
-            log.debug("a stream waits for the database", why=str(error))
+        # keep the connection and resume when the database is back
+        except OperationalError as error:
+            log.debug("stream is waiting for the database", why=str(error))
             await asyncio.sleep(AWAY_S)
             return False
         if page.text:
@@ -206,25 +221,30 @@ class _Subscriber:
         return page.level is not None
 
     async def _wait(self, until_s: float) -> None:
-        """Wait for new events, or until a sign of life is due."""
+        """Wait for new events or until the next heartbeat is due."""
         with suppress(TimeoutError):
             async with asyncio.timeout(until_s - time.monotonic()):
                 await self.waiting.news.wait()
-        # What did not concern him has moved his level on without a look into the database.
+        # Blocks that do not affect this subscriber advance its height without a database read.
         self.place = max(self.place, Place(self.waiting.level, INDEX_MAX))
 
     def _next_look_s(self) -> float:
-        """When to give the next sign of life, and to see whether he may still listen: not after his token has ended."""
+        """Return the time of the next heartbeat and authorization check, which is no later than the
+        token's expiry.
+        """
         left_s = self.request[PRINCIPAL].expires_s - self.request.app[BOOKS].now_ms() / 1000
         return time.monotonic() + max(_EXPIRED_S, min(self.streams.quiet_s, left_s))
 
     def _position(self) -> bytes:
-        """An event of its own kind with the place as id. It has a line of data, which is empty: clients such as npm's `eventsource` keep no id
-        without, and older wallets take it for a sign of life."""
+        """Encode a `position` event whose id is the current position.
+
+        It has an empty data line, because clients such as npm's `eventsource` ignore the id
+        otherwise. Older wallets treat the event as a heartbeat.
+        """
         return f"event: position\nid: {self.place}\ndata\n\n".encode()
 
     async def _end(self, refused: Refused) -> None:
-        """Say why, in an event of its own kind."""
+        """Send an `end` event with the reason, then close the stream."""
         body = problem_of(refused).body
         text = body.decode() if isinstance(body, bytes) else "{}"
         await self._write(f"event: end\ndata: {text}\n\n".encode())

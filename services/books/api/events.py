@@ -1,4 +1,6 @@
-"""What streams and webhooks tell: one event for each side of a payment, in ledger order, from any place on."""
+"""Reads the events for streams and webhooks: one per side of each payment, in ledger order, from
+any position.
+"""
 
 from dataclasses import dataclass
 
@@ -20,9 +22,11 @@ from tallystick.services.books.visibility import Viewer
 def events_after(
     look: Look, viewer: Viewer, account: bytes | None, after: Place, limit: int = LIMIT_MAX
 ) -> Page[Line]:
-    """Return what happened after the place `after`, oldest first: in one account, or with `account` None in all accounts of the viewer.
+    """Return the events after the position `after`, oldest first, for one account or (if `account`
+    is None) for all of the viewer's accounts.
 
-    `page.next` is None if there is nothing more up to `page.as_of`. A page never ends between two sides of one payment.
+    `page.next` is None if there are no more events up to `page.as_of`. A page never ends between
+    the two sides of a payment.
     """
     wanted = Wanted(after=after, newest_first=False, limit=limit)
     if account is None:
@@ -32,32 +36,34 @@ def events_after(
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """One page of events as the bytes that a stream sends."""
+    """One page of events, encoded as server-sent events."""
 
     text: bytes
     place: Place
-    """The stream goes on after this place."""
+    """The position after which the stream continues."""
     level: int | None
-    """The newest height if the page reaches it; None if there is more to send."""
+    """The latest height if this page reaches it; None if there are more events to send."""
 
 
 @dataclass(frozen=True, slots=True)
 class Followed:
-    """What one stream is about."""
+    """A stream's subscription: the viewer, the account filter and whether to include receipts."""
 
     viewer: Viewer
     account: bytes | None
-    """None: all accounts of the viewer."""
+    """None means all of the viewer's accounts."""
     receipts: bool
 
     def concerns(self, accounts: frozenset[bytes]) -> bool:
-        """Return whether the stream has to tell of changes in any of these accounts."""
+        """Return whether a change to any of `accounts` is relevant to this stream."""
         own = self.viewer.accounts if self.account is None else {self.account}
         return not own.isdisjoint(accounts) if own else bool(accounts)
 
 
 def told(look: Look, about: Followed, after: Place) -> Told:
-    """Return the next page of events. If one payment has several, only the last has the `id:`, so a client that resumes misses none."""
+    """Read and encode the next page of events. Only a payment's last event has an `id:`, so a
+    client that resumes misses none.
+    """
     limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
     page = events_after(look, about.viewer, about.account, after, limit)
     receipts, lines, parts = Receipts(look.connection), page.lines, list[str]()

@@ -1,4 +1,4 @@
-"""The rows for what a fraud model has noticed. No token of a customer opens them."""
+"""Route definitions for fraud alerts. Customer tokens cannot access them."""
 
 from typing import Final
 
@@ -10,7 +10,10 @@ from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 
 _HOUSES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
-_LEAST: Final = (MIN_HEIGHT, "The answer knows this block, or is 503. Its scores may come later.")
+_LEAST: Final = (
+    MIN_HEIGHT,
+    "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
+)
 
 NOTICES_ROUTES: Final = (
     Route(
@@ -18,17 +21,27 @@ NOTICES_ROUTES: Final = (
         "GET",
         "/v1/notices",
         _HOUSES,
-        "Payments with a high fraud score and its reasons, the newest first: those that your bank's accounts made, or everybody's.",
+        "List payments with a high fraud score, with the reasons, newest first. A bank sees "
+        "payments from its own accounts; a supervisor sees all.",
         schemas.PageOfNotices,
         query=(
             (
                 "judged",
-                "false: only those on which your house has given no verdict; true: the others.",
+                (
+                    "false: only alerts without a disposition from your organization. true: only "
+                    "alerts with one."
+                ),
             ),
-            ("since", "A day, a time or milliseconds since 1970, in the network's time zone."),
-            ("until", "The same; this moment is left out."),
-            ("before", "A place, as `next` names it: only what stands in front of it."),
-            ("limit", "1 to 200 on a page; by default 50."),
+            (
+                "since",
+                (
+                    "Start of the period: a date or time in the network's time zone, or Unix "
+                    "milliseconds."
+                ),
+            ),
+            ("until", "End of the period (exclusive), in the same formats as `since`."),
+            ("before", "Cursor: the value of `next` on the previous page."),
+            ("limit", "Page size, 1 to 200. Default: 50."),
             _LEAST,
         ),
         refusals=_REFUSALS,
@@ -38,7 +51,8 @@ NOTICES_ROUTES: Final = (
         "GET",
         "/v1/notices/{place}",
         _HOUSES,
-        "The notice of the payment at a place. One that waits has one even if its score is low.",
+        "Get the fraud alert for the payment at a position. A held payment has one even if "
+        "its score is low.",
         schemas.OneNotice,
         query=(_LEAST,),
         refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
@@ -48,7 +62,8 @@ NOTICES_ROUTES: Final = (
         "PUT",
         "/v1/notices/{place}/verdict",
         frozenset({Scope.COMPLIANCE}),
-        "Record whether a flagged payment was fraud. The previous verdict stays in the notice's history. Also requires read:own or read:all.",
+        "Record whether a flagged payment was fraud. The previous disposition stays in the "
+        "alert's history. Also requires read:own or read:all.",
         schemas.Verdict,
         request=schemas.NewVerdict,
         refusals=(*_REFUSALS, RejectReason.NOT_FOUND),

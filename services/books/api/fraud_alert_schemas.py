@@ -1,4 +1,4 @@
-"""The shapes of what a fraud model has noticed, and of people's verdicts."""
+"""Request and response schemas for fraud alerts and their dispositions."""
 
 from pydantic import StrictBool
 
@@ -11,7 +11,7 @@ class NewVerdict(Model):
 
 
 class Verdict(Model):
-    """Whether somebody found a payment to be fraud."""
+    """A disposition: an officer's decision on whether a payment was fraud."""
 
     is_fraud: bool
     author: str
@@ -19,53 +19,55 @@ class Verdict(Model):
 
 
 class Notice(Model):
-    """What a model said of a payment, and what people say."""
+    """A fraud alert: the model's assessment of a payment, and any dispositions."""
 
     payment: Payment
     ended: Payment | None
-    """Its final outcome, if it has waited and waits no more."""
+    """The final outcome, if the payment was held and the hold has ended."""
     score: int
-    """Basis points: at 5000 one ordinary payment in 100 looks as odd, at 7500 one in 1,000, at 10000 one in 10,000."""
+    """Fraud score in basis points. 1 in 100 legitimate payments reaches 5000, 1 in 1,000 reaches
+    7500, and 1 in 10,000 reaches 10000.
+    """
     is_high: bool
     model: Hex
     reasons: list[str]
-    """For people, the strongest first."""
+    """Human-readable reasons for the score, strongest first."""
     verdict: Verdict | None
-    """Of your own house."""
+    """Your organization's disposition."""
     bank_verdict: Verdict | None
-    """For the supervisor: that of the payer's bank."""
+    """The disposition recorded by the payer's bank. For supervisors only."""
     earlier_verdicts: list[Verdict] = []
-    """The verdicts that `verdict` replaced, newest first; at most 100."""
+    """The dispositions that `verdict` replaced, newest first; at most 100."""
     earlier_bank_verdicts: list[Verdict] = []
-    """The same for `bank_verdict`."""
+    """The dispositions that `bank_verdict` replaced, newest first; at most 100."""
 
 
 class OneNotice(Notice):
-    """The notice of one payment."""
+    """The fraud alert for a single payment."""
 
     as_of: AsOf
 
 
 class Scoring(Model):
-    """How the fraud service goes. While it is silent or behind, notices may be missing."""
+    """Status of the fraud service. Alerts may be missing while it is not reporting or is behind."""
 
     height: int
-    """Every payment up to this block is scored."""
+    """All payments up to this block have been scored."""
     model: str
     is_approved: bool
     is_silent: bool
     is_behind: bool
     is_score_drift: bool
     drifted: list[str]
-    """Features whose values are spread otherwise than in the model's data, the worst first."""
+    """Features whose distribution differs from the training data, largest drift first."""
 
 
 class PageOfNotices(Model):
-    """One page of high notices, the newest first."""
+    """One page of high-scoring fraud alerts, newest first."""
 
     notices: list[Notice]
     next: PlaceText | None
-    """Ask again with it as `before`, also if this page is empty."""
+    """Pass this as `before` to get the next page, even if this page is empty."""
     scoring: Scoring | None
-    """Null where no service ever ran."""
+    """Null if the fraud service has never run."""
     as_of: AsOf

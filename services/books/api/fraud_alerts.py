@@ -1,4 +1,4 @@
-"""Handlers for what a fraud model has noticed, and for verdicts on it."""
+"""HTTP handlers for fraud alerts and their dispositions."""
 
 from dataclasses import asdict
 from typing import Any, Final
@@ -31,7 +31,7 @@ _JUDGED: Final = {None: None, "true": True, "false": False}
 
 
 async def listed(request: web.Request) -> web.Response:
-    """Route `notices`."""
+    """Return one page of fraud alerts and the status of the fraud service."""
     parts, viewer = request.app[BOOKS], viewer_in(request)
     wanted, now_ms = _wanted(query_of(request, _QUERY), parts.zone), parts.now_ms()
     page, service = await ask(
@@ -46,7 +46,7 @@ async def listed(request: web.Request) -> web.Response:
 
 
 async def one(request: web.Request) -> web.Response:
-    """Route `notice`."""
+    """Return the fraud alert for the payment at a ledger position."""
     query_of(request, frozenset({MIN_HEIGHT}))
     place, viewer = place_from(request.match_info["place"]), viewer_in(request)
     found, as_of = await ask(request, lambda look: (notice_at(look, viewer, place), look.as_of))
@@ -54,7 +54,7 @@ async def one(request: web.Request) -> web.Response:
 
 
 async def judge(request: web.Request) -> web.Response:
-    """Route `give_verdict`. It is on the disk when the answer leaves."""
+    """Record a fraud alert's disposition. It is durable before the response is sent."""
     place, parts = place_from(request.match_info["place"]), request.app[BOOKS]
     verdict = await give_verdict(
         parts.books,
@@ -76,7 +76,7 @@ NOTICES_HANDLERS: Final[dict[str, Handler]] = {
 
 def _wanted(query: dict[str, str], zone: ZoneInfo) -> WantedNotices:
     if query.get("judged") not in _JUDGED:
-        raise Refused(RejectReason.BAD_REQUEST, "judged is true or false.")
+        raise Refused(RejectReason.BAD_REQUEST, "judged must be true or false.")
     page = wanted_from(query, zone)
     return WantedNotices(
         from_ms=page.from_ms,
@@ -88,7 +88,7 @@ def _wanted(query: dict[str, str], zone: ZoneInfo) -> WantedNotices:
 
 
 def _notice(notice: Notice) -> dict[str, Any]:
-    """The JSON object that `notices_schemas.Notice` describes."""
+    """Serialize a fraud alert with the fields of the `Notice` schema."""
     return {
         "payment": payment_document(notice.payment),
         "ended": None if notice.ended is None else payment_document(notice.ended),
@@ -104,7 +104,7 @@ def _notice(notice: Notice) -> dict[str, Any]:
 
 
 def _scoring(service: Scoring) -> dict[str, Any]:
-    """The JSON object that `notices_schemas.Scoring` describes."""
+    """Serialize the fraud service's status with the fields of the `Scoring` schema."""
     health = service.health
     return {
         "height": health.height,

@@ -1,4 +1,4 @@
-"""Who changed which limit, tier, asset or role, from what to what: the route, and its answer."""
+"""HTTP handler for the history of governance changes to limits, tiers, assets and roles."""
 
 from typing import Final
 
@@ -23,11 +23,11 @@ _KNOWN: Final = frozenset({"kind", "asset", "account", "before", "limit", MIN_HE
 
 
 async def changes(request: web.Request) -> web.Response:
-    """Route `changes`."""
+    """Return one page of governance changes that match the query's filters."""
     query = query_of(request, _KNOWN)
     kind = query.get("kind")
     if kind is not None and kind not in set(Decided):
-        raise Refused(RejectReason.BAD_REQUEST, f"kind is one of {', '.join(Decided)}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"kind must be one of {', '.join(Decided)}.")
     wanted = queries.WantedChanges(
         kind=None if kind is None else Decided(kind),
         asset=query["asset"].upper() if "asset" in query else None,

@@ -1,4 +1,6 @@
-"""Accounts, histories, searches and single payments: one page and one snapshot each."""
+"""HTTP handlers for accounts, balances, histories, payment searches and single payments. Each
+response is read from one database snapshot.
+"""
 
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -34,13 +36,13 @@ _ACCOUNTS_LIMIT: Final = 50
 
 
 async def accounts(request: web.Request) -> web.Response:
-    """Route `accounts`."""
+    """Return one page of the accounts that the caller may access."""
     query = query_of(request, frozenset({"bank", "after", "limit", MIN_HEIGHT}))
     bank = number_from(query["bank"], "bank") if "bank" in query else None
     after = account_from(query["after"], "after") if "after" in query else None
     limit = number_from(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
     if not 1 <= limit <= queries.LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit is 1 to {queries.LIMIT_MAX}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {queries.LIMIT_MAX}.")
 
     def found(
         look: Look, viewer: Viewer
@@ -65,11 +67,11 @@ async def accounts(request: web.Request) -> web.Response:
 
 
 async def balances(request: web.Request) -> web.Response:
-    """Route `balances`: now, or after the last block at or before a height or a time."""
+    """Return an account's balances, either now or as of a given height or time."""
     account, zone = path_bytes(request, "account", 20), request.app[BOOKS].zone
     query = query_of(request, frozenset({"height", "time", MIN_HEIGHT}))
     if "height" in query and "time" in query:
-        raise Refused(RejectReason.BAD_REQUEST, "Name a height or a time, not both.")
+        raise Refused(RejectReason.BAD_REQUEST, "Specify either height or time, not both.")
 
     def found(
         look: Look, viewer: Viewer
@@ -89,7 +91,7 @@ async def balances(request: web.Request) -> web.Response:
 
 
 async def history(request: web.Request) -> web.Response:
-    """Route `history`."""
+    """Return one page of an account's history."""
     account = path_bytes(request, "account", 20)
     wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
     page = await ask(request, queries.history, viewer_in(request), account, wanted)
@@ -99,7 +101,7 @@ async def history(request: web.Request) -> web.Response:
 
 
 async def payments(request: web.Request) -> web.Response:
-    """Route `payments`: everything that the client may know of."""
+    """Return one page of matching payments among those that the caller may see."""
     wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
     page = await ask(request, queries.payments, viewer_in(request), wanted)
     found = [serializers.payment_document(each) for each in page.lines]
@@ -108,12 +110,12 @@ async def payments(request: web.Request) -> web.Response:
 
 
 async def payment_at(request: web.Request) -> web.Response:
-    """Route `payment_at`."""
+    """Return the payment at a ledger position."""
     return await _payment(request, place_from(request.match_info["place"]))
 
 
 async def payment(request: web.Request) -> web.Response:
-    """Route `payment`."""
+    """Return the payment with a given payer account and id."""
     return await _payment(
         request, (path_bytes(request, "account", 20), path_bytes(request, "id", 32))
     )
@@ -144,7 +146,7 @@ def _with_next(
     page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
     wanted: queries.Wanted,
 ) -> web.Response:
-    """With the address of the next page (RFC 8288), for who follows links."""
+    """Add a `Link` header (RFC 8288) with the URL of the next page, if there is one."""
     if page.next is not None:
         cursor = "before" if wanted.newest_first else "after"
         query = {**request.query, cursor: str(page.next)}

@@ -1,4 +1,4 @@
-"""Serves what waits for a person, and what has been decided: the list that officers work on, and programs beside them."""
+"""HTTP handler that lists held payments and ended holds, for reviewers and their tools."""
 
 from aiohttp import web
 
@@ -24,13 +24,15 @@ _PERIOD = frozenset({"since", "until"})
 
 
 async def cases(request: web.Request) -> web.Response:
-    """Route `holds`: what waits now; with `since`, what ended from then on, to `until` or now; with `digest`, the one payment."""
+    """Return the currently held payments, the holds that ended between `since` and `until`, or the
+    single case for `digest`.
+    """
     query = query_of(request, _PERIOD | {MIN_HEIGHT, "digest", "after", "limit"})
     zone = request.app[BOOKS].zone
     if "until" in query and "since" not in query:
-        raise Refused(RejectReason.BAD_REQUEST, "Say since when, too.")
+        raise Refused(RejectReason.BAD_REQUEST, "until requires since.")
     if "digest" in query and "since" in query:
-        raise Refused(RejectReason.BAD_REQUEST, "Name a payment or a period, not both.")
+        raise Refused(RejectReason.BAD_REQUEST, "Specify either digest or a period, not both.")
     digest = _digest_from(query["digest"]) if "digest" in query else None
     after = place_from(query["after"]) if "after" in query else None
     limit = number_from(query["limit"], "limit") if "limit" in query else CASES_MAX
@@ -61,5 +63,5 @@ def _digest_from(text: str) -> bytes:
     except ValueError:
         digest = b""
     if len(digest) != 32:
-        raise Refused(RejectReason.BAD_REQUEST, "A payment's digest has 64 hex digits.")
+        raise Refused(RejectReason.BAD_REQUEST, "digest must be 64 hex digits.")
     return digest

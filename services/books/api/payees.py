@@ -1,4 +1,4 @@
-"""Handlers for a bank's directory of payees."""
+"""HTTP handlers for a bank's payee directory."""
 
 import re
 from typing import Final
@@ -20,15 +20,17 @@ from tallystick.services.books.payee_directory import Known
 from tallystick.services.personal_data.payee_directory import LISTED_MAX
 
 CHANGES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
-"""All of these are needed to change a directory: whoever may pay for the bank, and see what it pays."""
+"""Scopes that are all required to change a directory. The caller must be allowed to pay for the
+bank and to see its payments.
+"""
 _ID: Final = re.compile("[0-9a-fA-F]{32}")
 
 
 async def listed(request: web.Request) -> web.Response:
-    """Route `payees`."""
+    """Return one page of the bank's payee directory."""
     before, ended = request.query.get("older_than"), request.query.get("ended", "false")
     if ended not in ("true", "false"):
-        raise Refused(RejectReason.BAD_REQUEST, "ended is true or false.")
+        raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false.")
     older_than = None if before is None else _id(before)
     viewer = viewer_in(request)
     found = await ask(
@@ -39,7 +41,7 @@ async def listed(request: web.Request) -> web.Response:
 
 
 async def find(request: web.Request) -> web.Response:
-    """Route `find_payees`."""
+    """Look up payees by name, IBAN or account number."""
     texts = (await body_of(request, schemas.WantedPayees)).texts
     viewer = viewer_in(request)
     found = [
@@ -50,7 +52,7 @@ async def find(request: web.Request) -> web.Response:
 
 
 async def add(request: web.Request) -> web.Response:
-    """Route `add_payees`."""
+    """Add payees to the bank's directory. If any is invalid, add none."""
     _check_may_change(request)
     body, parts = await body_of(request, schemas.NewPayees), request.app[BOOKS]
     typed = [each.model_dump() for each in body.payees]
@@ -73,7 +75,7 @@ async def add(request: web.Request) -> web.Response:
 
 
 async def remove(request: web.Request) -> web.Response:
-    """Route `remove_payee`."""
+    """Remove a payee from the bank's directory."""
     _check_may_change(request)
     parts, id_ = request.app[BOOKS], _id(request.match_info["payee"])
     viewer, scoped = viewer_in(request), Scope.GATEWAY in request[PRINCIPAL].scopes
@@ -93,13 +95,14 @@ def _check_may_change(request: web.Request) -> None:
     if not request[PRINCIPAL].scopes >= CHANGES:
         raise Refused(
             RejectReason.FORBIDDEN,
-            "Whoever changes payees decides where money goes: it needs the scopes submit and read:own.",
+            "Changing payees requires the scopes submit and read:own, because it affects "
+            "where payments go.",
         )
 
 
 def _id(text: str) -> bytes:
     if not _ID.fullmatch(text):
-        raise Refused(RejectReason.BAD_REQUEST, "A payee's id has 32 hex digits.")
+        raise Refused(RejectReason.BAD_REQUEST, "A payee id must be 32 hex digits.")
     return bytes.fromhex(text)
 
 

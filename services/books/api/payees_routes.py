@@ -1,4 +1,6 @@
-"""The rows for a bank's directory of payees. Names travel in bodies: addresses end up in logs."""
+"""Route definitions for a bank's payee directory. Names are sent in request bodies, because URLs
+end up in logs.
+"""
 
 from typing import Final
 
@@ -22,11 +24,11 @@ PAYEES_ROUTES: Final = (
         "GET",
         "/v1/payees",
         _OWN,
-        "Your bank's directory of payees, the newest entries first.",
+        "List your bank's payee directory, newest first.",
         schemas.Payees,
         query=(
-            ("older_than", "Only entries before this one, as `next` names it."),
-            ("ended", "`true`: also entries that were replaced or removed."),
+            ("older_than", "Cursor: the value of `next` on the previous page."),
+            ("ended", "`true` to include replaced and removed entries."),
         ),
         refusals=_REFUSALS,
     ),
@@ -35,7 +37,7 @@ PAYEES_ROUTES: Final = (
         "POST",
         "/v1/payees/find",
         _OWN,
-        "Say whom names, IBANs or account numbers mean in your bank's directory.",
+        "Look up payees in your bank's directory by name, IBAN or account number.",
         schemas.FoundPayees,
         request=schemas.WantedPayees,
         refusals=_REFUSALS,
@@ -45,7 +47,8 @@ PAYEES_ROUTES: Final = (
         "POST",
         "/v1/payees",
         _OWN,
-        "Put payees into your bank's directory, all or none. Also requires the scope submit, and gateway if your bank runs an ISO 20022 gateway.",
+        "Add payees to your bank's directory atomically. Also requires the scope submit, and "
+        "gateway if your bank runs an ISO 20022 gateway.",
         schemas.AddedPayees,
         request=schemas.NewPayees,
         refusals=_REFUSALS,

@@ -1,4 +1,4 @@
-"""The shapes of a bank's directory of payees."""
+"""Request and response schemas for a bank's payee directory."""
 
 from typing import Annotated
 
@@ -13,47 +13,51 @@ Typed = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
 
 
 class NewPayee(Model):
-    """Somebody who is paid at a ledger account, as people type him."""
+    """A payee to add to the directory, as entered by a user."""
 
     name: Typed
     account: Typed
-    """40 hex digits."""
+    """The payee's ledger account id, as 40 hex digits."""
     iban: Typed = ""
     bic: Typed = ""
-    """Of his bank; a clearing system's number is written as in `USABA/021000021`. With neither IBAN nor number, this is that bank itself."""
+    """The BIC of the payee's bank, or a clearing system id such as `USABA/021000021`. Without an
+    IBAN or number, the payee is that bank itself.
+    """
     number: Typed = ""
-    """Of his account at that bank, if it has no IBAN."""
+    """The payee's account number at that bank, if the account has no IBAN."""
 
 
 class NewPayees(Model):
     payees: Annotated[list[NewPayee], Field(min_length=1, max_length=TOGETHER_MAX)]
     replace: bool = False
-    """End what the directory has under the same IBAN or number, or, with neither, under the same name."""
+    """Replace existing entries with the same IBAN or number, or with the same name if the payee has
+    neither.
+    """
     check: bool = False
-    """Change nothing, and say what would come of it."""
+    """Dry run: report the result without changing anything."""
 
 
 class WrongPayee(Model):
-    """Why one of them cannot be added."""
+    """The reason why a payee cannot be added."""
 
     place: int
-    """Which one, counted from 0."""
+    """Zero-based index of the payee in the request."""
     field: str
     sentence: str
 
 
 class AddedPayees(Model):
-    """What came of it. With anything in `wrong`, nothing was changed."""
+    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
 
     added: int
     known: int
-    """Were in the directory already."""
+    """The number of payees that were already in the directory."""
     replaced: int
     wrong: list[WrongPayee]
 
 
 class Payee(Model):
-    """An entry of the directory, and who has put it there."""
+    """An entry in the payee directory, including who added it."""
 
     id: Hex
     name: str
@@ -65,28 +69,28 @@ class Payee(Model):
     added_ms: int
     ended_by: str | None
     ended_ms: int | None
-    """Null: it holds."""
+    """When the entry was replaced or removed; null while it is active."""
 
 
 class Payees(Model):
     payees: list[Payee]
     next: Hex | None
-    """Ask again with `older_than` for more; null: that was all."""
+    """Pass this as `older_than` to get the next page; null on the last page."""
 
 
 class WantedPayees(Model):
     texts: Annotated[list[Typed], Field(min_length=1, max_length=1_000)]
-    """Names, IBANs, or banks with numbers, as in `DEUTDEFF 1234567`."""
+    """Names, IBANs, or a bank and account number such as `DEUTDEFF 1234567`."""
 
 
 class MeantPayees(Model):
-    """Whom a text means; with several, somebody has to choose."""
+    """The payees that match one search text. If there are several, the user must choose."""
 
     payees: list[Payee]
     fault: str
-    """What is wrong with the text itself, such as an IBAN's check digits."""
+    """Why the search text is invalid, such as wrong IBAN check digits."""
 
 
 class FoundPayees(Model):
     found: list[MeantPayees]
-    """In the order of the texts."""
+    """One result per search text, in request order."""

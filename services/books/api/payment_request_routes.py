@@ -20,7 +20,7 @@ class ProcessingPayment(Model):
 
 
 class RequestPayments(Model):
-    """The payments into an account that name one payment request."""
+    """The payments into an account that refer to one payment request."""
 
     lines: list[Line]
     """Settled payments, oldest first."""
@@ -36,7 +36,7 @@ REQUESTS_ROUTES: Final = (
         "GET",
         "/v1/accounts/{account}/requests/{commitment}",
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
-        "The settled payments for one of the account's payment requests, and those still being processed.",
+        "List the settled and pending payments for one of the account's payment requests.",
         RequestPayments,
         query=(
             ("after", "A position: return only later payments."),

@@ -1,4 +1,4 @@
-"""HTTP handler for the payments of a payment request."""
+"""HTTP handler that lists the payments made for a payment request."""
 
 from aiohttp import web
 
@@ -12,7 +12,7 @@ from tallystick.services.books.queries import payment_requests
 
 
 async def request_payments(request: web.Request) -> web.Response:
-    """Handle the route `request_payments`."""
+    """Return the settled and pending payments for one of an account's payment requests."""
     account, commitment = path_bytes(request, "account", 20), path_bytes(request, "commitment", 32)
     query = query_of(request, frozenset({"after", MIN_HEIGHT}))
     after = place_from(query["after"]) if "after" in query else None

@@ -1,7 +1,8 @@
-"""What clients write into a query, as the values that `asking` takes. `Refused(BAD_REQUEST)` says what was meant to stand there.
+"""Parses query parameters into the values that the `queries` package takes. Invalid input raises
+`Refused(BAD_REQUEST)` with the expected format.
 
-A parameter without a value counts as absent, as forms send it. One that a route does not know is an error: a filter that is spelled
-wrongly would show everything.
+An empty parameter counts as absent, because HTML forms send empty fields. An unknown parameter is
+an error, because a misspelled filter would otherwise return everything.
 """
 
 import re
@@ -23,41 +24,43 @@ MIN_HEIGHT: Final = "min_height"
 MIN_HEIGHT_HEADER: Final = "Tallystick-Min-Height"
 PERIOD: Final = frozenset({"period", "since", "until", "first_height", "last_height"})
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
-"""Less than 2**63, which both databases can hold."""
+"""Matches numbers below 2**63, which both databases can store."""
 _MOMENT: Final = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?)"
     r"([Zz]|[+ -][0-9]{2}:[0-9]{2})?"
 )
-"""A time and its offset, whose plus sign arrives as a space when somebody has not escaped it."""
+"""Matches a time with an optional UTC offset. An unescaped plus sign arrives as a space."""
 _HEX: Final = re.compile(r"(0x)?([0-9a-fA-F]{40})")
 _STATUSES: Final = {status.name.lower(): status for status in Status}
 _REASONS: Final = {reason.code: reason for reason in RejectReason}
 
 
 def query_of(request: web.Request, known: frozenset[str]) -> dict[str, str]:
-    """The query's parameters that have a value, each once and all `known`."""
+    """Return the non-empty query parameters. Raise `Refused` if a parameter is repeated or not in
+    `known`.
+    """
     found: dict[str, str] = {}
     for name, value in request.query.items():
         if name not in known:
             names = ", ".join(sorted(known)) or "none"
-            raise _bad(f"There is no parameter {name[:40]!r} here; this path has {names}.")
+            raise _bad(f"Unknown parameter {name[:40]!r}. Supported parameters: {names}.")
         if name in found:
-            raise _bad(f"{name} stands twice in the query.")
+            raise _bad(f"{name} appears more than once in the query.")
         found[name] = value.strip()
     return {name: value for name, value in found.items() if value}
 
 
 def min_height(request: web.Request) -> int:
-    """The height that whoever has just paid names, 0 if he names none."""
+    """Return the minimum block height that the request requires, or 0 if it specifies none."""
     named = request.query.get(MIN_HEIGHT) or request.headers.get(MIN_HEIGHT_HEADER)
     return 0 if not named else height_from(named.strip(), MIN_HEIGHT)
 
 
 def wanted_from(query: Mapping[str, str], zone: ZoneInfo) -> Wanted:
-    """The page and the filters of a history or a search."""
+    """Parse the paging and filter parameters of a history or search request."""
     order = query.get("order", "newest")
     if order not in ("newest", "oldest"):
-        raise _bad("order is newest or oldest.")
+        raise _bad("order must be newest or oldest.")
     given: dict[str, Any] = {"newest_first": order == "newest"}
     for name in ("after", "before"):
         if name in query:
@@ -84,7 +87,9 @@ def wanted_from(query: Mapping[str, str], zone: ZoneInfo) -> Wanted:
 
 
 def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
-    """First and last height of the period that a statement is about; the last is one below the first if no block falls into it."""
+    """Return the first and last height of the requested statement period. If it contains no block,
+    the last is one less than the first.
+    """
     ways = [
         names
         for names in (("period",), ("since", "until"), ("first_height", "last_height"))
@@ -92,7 +97,8 @@ def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[
     ]
     if len(ways) > 1:
         raise _bad(
-            "Name the period once: period, or since and until, or first_height and last_height."
+            "Specify the period in only one way: period, since and until, or first_height and "
+            "last_height."
         )
     newest = look.as_of.height
     if "period" in query:
@@ -104,7 +110,7 @@ def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[
             return height_at(look, begin - 1) + 1, newest
         end = moment_from(query["until"], "until", zone)
         if end < begin:
-            raise _bad("until is before since.")
+            raise _bad("until must not be earlier than since.")
         asked = between(look, begin, end)
         return asked.first_height, asked.last_height
     first = height_from(query.get("first_height", "1"), "first_height")
@@ -112,7 +118,9 @@ def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[
 
 
 def place_of_stream(text: str) -> Place:
-    """Where a stream goes on: behind a place, or, as a height alone, behind all of that block."""
+    """Parse the position after which a stream resumes. A bare height means the end of that
+    block.
+    """
     if _NUMBER.fullmatch(text):
         return Place(height_from(text, "from"), INDEX_MAX)
     return place_from(text)
@@ -121,25 +129,27 @@ def place_of_stream(text: str) -> Place:
 def account_from(text: str, name: str = "account") -> bytes:
     found = _HEX.fullmatch(text)
     if found is None:
-        raise _bad(f"{name} is an account of 40 hex digits.")
+        raise _bad(f"{name} must be an account id of 40 hex digits.")
     return bytes.fromhex(found[2])
 
 
 def height_from(text: str, name: str) -> int:
     height = number_from(text, name)
     if height > HEIGHT_MAX:
-        raise _bad(f"{name} is no height that a ledger can have.")
+        raise _bad(f"{name} exceeds the maximum block height.")
     return height
 
 
 def number_from(text: str, name: str) -> int:
     if not _NUMBER.fullmatch(text):
-        raise _bad(f"{name} is a whole number of up to 18 digits.")
+        raise _bad(f"{name} must be a whole number of up to 18 digits.")
     return int(text)
 
 
 def moment_from(text: str, name: str, zone: ZoneInfo) -> int:
-    """Milliseconds since 1970, as such, or as a day or a time; without an offset it is the network's own time."""
+    """Parse a date, a time or Unix milliseconds into Unix milliseconds. Values without a UTC offset
+    are interpreted in `zone`.
+    """
     if _NUMBER.fullmatch(text) and len(text) > 4:
         return int(text)
     found = _MOMENT.fullmatch(text)
@@ -152,20 +162,21 @@ def moment_from(text: str, name: str, zone: ZoneInfo) -> int:
         return round(moment.timestamp() * 1000)
     except (ValueError, OverflowError):
         raise _bad(
-            f"{name} is a day such as 2026-12-23, a time such as 2026-12-23T08:00:00Z, or milliseconds since 1970."
+            f"{name} must be a date such as 2026-12-23, a time such as 2026-12-23T08:00:00Z, "
+            "or milliseconds since 1970."
         ) from None
 
 
 def _other(text: str) -> bytes | int:
-    """An account, or a bank's number."""
+    """Parse the counterparty filter, which is an account id or a bank number."""
     if _NUMBER.fullmatch(text) and len(text) < 11:
         return int(text)
-    return account_from(text, "other, unless it is a bank's number,")
+    return account_from(text, "other, unless it is a bank number,")
 
 
 def _one_of(text: str, name: str, known: Mapping[str, Any]) -> Any:
     if text not in known:
-        raise _bad(f"{name} is one of {', '.join(known)}.")
+        raise _bad(f"{name} must be one of {', '.join(known)}.")
     return known[text]
 
 

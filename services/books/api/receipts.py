@@ -1,6 +1,7 @@
-"""Receipts of payments of any age, made from the blocks that the books keep. No node is asked.
+"""HTTP handlers for the receipts of payments of any age. Receipts are built from stored blocks,
+without contacting a node.
 
-Decided here: who gets one, by the table of `services.books.visibility`. Not here: how they are made (`services.books.block_store.receipts`).
+The books service's visibility rules determine who may fetch a receipt, and `block_store` builds it.
 """
 
 from aiohttp import web
@@ -20,14 +21,16 @@ from tallystick.services.books.visibility import Viewer
 
 
 async def receipt(request: web.Request) -> web.Response:
-    """Route `receipt`: the file that `tallystick receipt verify` takes, as any node gives it."""
+    """Return a payment's receipt by payer account and id, in the format that nodes serve and
+    `tallystick receipt verify` accepts.
+    """
     return await _receipt(
         request, (path_bytes(request, "account", 20), path_bytes(request, "id", 32))
     )
 
 
 async def receipt_at(request: web.Request) -> web.Response:
-    """Route `receipt_at`."""
+    """Return the receipt of the payment at a ledger position."""
     return await _receipt(request, place_from(request.match_info["place"]))
 
 

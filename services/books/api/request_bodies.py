@@ -1,4 +1,4 @@
-"""Reads the body of a request as one of our shapes."""
+"""Parses JSON request bodies into pydantic models."""
 
 from typing import TypeVar
 
@@ -12,10 +12,12 @@ M = TypeVar("M", bound=BaseModel)
 
 
 async def body_of(request: web.Request, shape: type[M]) -> M:
-    """The request's JSON, or `Refused(BAD_REQUEST)` with its first fault."""
+    """Parse the request's JSON body as `shape`. Raise `Refused(BAD_REQUEST)` with the first
+    validation error.
+    """
     try:
         return shape.model_validate_json(await request.read())
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(map(str, first["loc"])) or "the body"
+        where = ".".join(map(str, first["loc"])) or "request body"
         raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None

@@ -11,7 +11,7 @@ from tallystick.services.books.queries import returns
 
 
 async def returned(request: web.Request) -> web.Response:
-    """Handle the route `returned`."""
+    """Return the settled and pending amounts that were returned for an incoming payment."""
     account, place = path_bytes(request, "account", 20), place_from(request.match_info["place"])
     query_of(request, frozenset({MIN_HEIGHT}))
     settled_minor, pending_minor, as_of = await ask(

@@ -10,7 +10,7 @@ from tallystick.services.books.api.schemas import AsOf, Minor, Model
 
 
 class Returned(Model):
-    """What the account's bank has returned of a payment with a pacs.004."""
+    """The amount of a payment that the account's bank has returned with a pacs.004."""
 
     settled_minor: Minor
     pending_minor: Minor
@@ -24,7 +24,8 @@ RETURNS_ROUTES: Final = (
         "GET",
         "/v1/accounts/{account}/returns/{place}",
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
-        "How much of an incoming payment the account's bank has returned with a pacs.004.",
+        "Get the amount of an incoming payment that the account's bank has returned with a "
+        "pacs.004.",
         Returned,
         query=((MIN_HEIGHT, "Respond with 503 unless this block has been indexed."),),
         refusals=(

@@ -1,6 +1,7 @@
-"""Every route of the books' interface: who may use it, what it takes and what it answers. Paths stay for ever.
+"""Route table of the books service's API, with each route's scopes, parameters and response.
+Published paths never change.
 
-Who sees what within an answer says `services.books.visibility`, for each payment.
+The visibility rules separately determine which details of each payment a caller sees.
 """
 
 from collections.abc import Mapping
@@ -31,41 +32,56 @@ ACCOUNT: Final = (*SEARCH, RejectReason.FOREIGN_ACCOUNT, RejectReason.NOT_FOUND)
 
 _LEAST = (
     MIN_HEIGHT,
-    "The height of a receipt: the answer knows this block, or is 503. For who has just paid.",
+    (
+        "Respond with 503 unless this block has been indexed. Pass a receipt's height to read "
+        "your own writes."
+    ),
 )
 _FROM = (
     "from",
-    "A place: what stands behind it comes first. Or a height: what comes after that block. By default what is new. `Last-Event-ID` counts before it.",
+    (
+        "Start after this position, or after this block if only a height is given. By default, "
+        "only new events are sent. `Last-Event-ID` takes precedence."
+    ),
 )
-_RECEIPTS = ("receipts", "true: each event brings its receipt, if the token may read it.")
+_RECEIPTS = ("receipts", "true to include each event's receipt, if the token may read it.")
 _DECIMAL: Final = (
     "decimal",
-    "comma or point: CSV as a spreadsheet with this decimal sign opens it.",
+    "comma or point: format CSV for a spreadsheet that uses this decimal separator.",
 )
-_FORMAT = ("format", "json, csv, jsonl (JSON Lines) or xlsx (Excel); else the Accept header says.")
+_FORMAT = (
+    "format",
+    "json, csv, jsonl (JSON Lines) or xlsx (Excel). By default, the Accept header decides.",
+)
 _PERIOD = (
-    ("period", "A year, a month or a day in the network's time zone: 2026, 2026-12, 2026-12-23."),
-    ("since", "Or from a day, a time or milliseconds since 1970 …"),
-    ("until", "… to another, which is left out."),
-    ("first_height", "Or from a block …"),
-    ("last_height", "… to a block."),
+    ("period", "A year, month or day in the network's time zone: 2026, 2026-12 or 2026-12-23."),
+    ("since", "Alternative to `period`: the start as a date, a time or Unix milliseconds."),
+    ("until", "End of the period (exclusive), in the same formats as `since`."),
+    ("first_height", "Alternative to `period`: the first block."),
+    ("last_height", "The last block (inclusive)."),
 )
 _PAGE = (
-    ("before", "A place, such as 48210-17: only what stands in front of it."),
-    ("after", "A place: only what stands behind it."),
-    ("order", "newest (default) or oldest first."),
-    ("limit", "1 to 200 on a page; by default 50."),
+    ("before", "Return only entries before this position, such as 48210-17."),
+    ("after", "Return only entries after this position."),
+    ("order", "Sort order: newest (default) or oldest first."),
+    ("limit", "Page size, 1 to 200. Default: 50."),
 )
 _FILTERS = (
-    ("asset", "A code, such as USD."),
-    ("other", "The counterparty: an account, or a bank's number."),
-    ("amount_min", "Minor units of what the payment was about."),
-    ("amount_max", "Minor units."),
-    ("since", "A day, a time or milliseconds since 1970, in the network's time zone."),
-    ("until", "The same; this moment is left out."),
+    ("asset", "An asset code, such as USD."),
+    ("other", "The counterparty: an account id or a bank number."),
+    ("amount_min", "Minimum payment amount, in minor units."),
+    ("amount_max", "Maximum payment amount, in minor units."),
+    (
+        "since",
+        "Start of the period: a date or time in the network's time zone, or Unix milliseconds.",
+    ),
+    ("until", "End of the period (exclusive), in the same formats as `since`."),
     ("status", "settled, rejected, expired, queued or held."),
-    ("reason", "Why it did not settle, such as INSUFFICIENT_FUNDS."),
-    ("id", "32 bytes hex, or the text from which the payer's wallet made it."),
+    ("reason", "The reason code of a payment that did not settle, such as INSUFFICIENT_FUNDS."),
+    (
+        "id",
+        "The payment id: 32 bytes in hex, or the text from which the payer's wallet derived it.",
+    ),
 )
 
 ROUTES: tuple[Route, ...] = (
@@ -74,12 +90,12 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts",
         READERS,
-        "The accounts whose history you may ask for.",
+        "List the accounts whose history you may read.",
         schemas.Accounts,
         query=(
-            ("bank", "A bank's number: its accounts alone."),
-            ("after", "The last account of the page before."),
-            ("limit", "1 to 200 on a page; by default 50."),
+            ("bank", "Return only the accounts of the bank with this number."),
+            ("after", "Cursor: the last account on the previous page."),
+            ("limit", "Page size, 1 to 200. Default: 50."),
             _LEAST,
         ),
         refusals=SEARCH,
@@ -89,11 +105,17 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/balances",
         READERS,
-        "An account's balances, now or as of any height or time.",
+        "Get an account's balances, now or as of any height or time.",
         schemas.Balances,
         query=(
-            ("height", "After this block."),
-            ("time", "After the last block at or before this day, time or millisecond."),
+            ("height", "Return the balances after this block."),
+            (
+                "time",
+                (
+                    "Return the balances after the last block at or before this date, time or Unix "
+                    "millisecond."
+                ),
+            ),
             _LEAST,
         ),
         refusals=ACCOUNT,
@@ -103,7 +125,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/history",
         READERS,
-        "What came and went, with the balance after each entry.",
+        "List an account's incoming and outgoing payments, with the balance after each entry.",
         schemas.PageOfLines,
         query=(*_PAGE, *_FILTERS, _LEAST),
         refusals=ACCOUNT,
@@ -113,7 +135,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/payments",
         READERS,
-        "A search over all payments that you may see.",
+        "Search all payments that you may see.",
         schemas.PageOfPayments,
         query=(*_PAGE, *_FILTERS, _LEAST),
         refusals=SEARCH,
@@ -123,14 +145,23 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/waiting",
         READERS,
-        "Held payments, or holds that have ended, oldest first, one page at a time.",
+        "List held payments, or holds that have ended, oldest first.",
         schemas.Cases,
         query=(
-            ("since", "What ended from this day, time or millisecond on; else what waits now."),
-            ("until", "To this moment, which is left out."),
-            ("digest", "The one payment with this digest, whether it still waits or not."),
+            (
+                "since",
+                (
+                    "List holds that ended at or after this date, time or Unix millisecond. By "
+                    "default, current holds are listed."
+                ),
+            ),
+            ("until", "End of the period (exclusive). Requires `since`."),
+            (
+                "digest",
+                "Return only the payment with this digest, whether or not it is still held.",
+            ),
             ("after", "Cursor: the value of `next` on the previous page."),
-            ("limit", "Cases per page, 1 to 200; by default 200."),
+            ("limit", "Page size, 1 to 200. Default: 200."),
             _LEAST,
         ),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
@@ -140,7 +171,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/payments/{place}",
         READERS,
-        "The payment at a place.",
+        "Get the payment at a ledger position.",
         schemas.OnePayment,
         query=(_LEAST,),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
@@ -150,7 +181,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/payments/{account}/{id}",
         READERS,
-        "The payment that an account made under an id.",
+        "Get a payment by payer account and id.",
         schemas.OnePayment,
         query=(_LEAST,),
         refusals=ACCOUNT,
@@ -160,14 +191,15 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/changes",
         READERS,
-        "Who changed which limit, tier, asset or role, from what to what, since which block; the newest first.",
+        "List changes to limits, tiers, assets and roles, newest first, with the signer, old "
+        "and new values, and effective block.",
         schemas.Changes,
         query=(
             ("kind", "limit, tier, asset or role."),
-            ("asset", "A code, such as USD: its limits, and the asset itself."),
-            ("account", "The tiers of this account."),
+            ("asset", "An asset code, such as USD. Returns changes to the asset and its limits."),
+            ("account", "Return the tier changes of this account."),
             _PAGE[0],
-            ("limit", "1 to 100 changes on a page; by default 50."),
+            ("limit", "Page size, 1 to 100. Default: 50."),
             _LEAST,
         ),
         refusals=ACCOUNT,
@@ -177,9 +209,10 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/statement",
         READERS,
-        "An account's statement over any period: totals and every line, of any length.",
+        "Get an account's statement for any period, with totals and all entries. There is no "
+        "length limit.",
         schemas.Statement,
-        query=(*_PERIOD, ("asset", "A code, such as USD."), _FORMAT, _DECIMAL, _LEAST),
+        query=(*_PERIOD, ("asset", "An asset code, such as USD."), _FORMAT, _DECIMAL, _LEAST),
         kinds=("application/json", "text/csv", "application/jsonl", WORKBOOK),
         refusals=ACCOUNT,
     ),
@@ -188,7 +221,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/statement/proven",
         _BANKS,
-        "A statement that proves itself offline: two records of the account, and every payment between them.",
+        "Get a statement that can be verified offline. It contains two state records of the "
+        "account and every payment between them.",
         None,
         query=(*_PERIOD, _LEAST),
         refusals=(*ACCOUNT, RejectReason.OVERSIZED),
@@ -198,7 +232,8 @@ ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/accounts/{account}/proofs",
         _BANKS,
-        "Have proofs of an account kept from now on, for statements that prove themselves; and made for a period that is over.",
+        "Start storing proofs for an account's verifiable statements, and optionally generate "
+        "them for a past period.",
         schemas.ProofsKept,
         query=_PERIOD,
         refusals=ACCOUNT,
@@ -208,7 +243,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/receipts/{account}/{id}",
         READERS,
-        "The receipt of a payment of any age, verifiable offline: the same file as from a node.",
+        "Get the receipt for a payment of any age. It is the same file that a node returns "
+        "and can be verified offline.",
         None,
         query=(_LEAST,),
         refusals=ACCOUNT,
@@ -218,7 +254,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/receipts/{place}",
         READERS,
-        "The same by its place.",
+        "Get the receipt for the payment at a ledger position.",
         None,
         query=(_LEAST,),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
@@ -228,7 +264,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/stream",
         READERS,
-        "Server-sent events: each new line of the account's history, from any place on.",
+        "Stream an account's history as server-sent events, starting from any position.",
         schemas.Event,
         query=(_FROM, _RECEIPTS, _LEAST),
         kinds=("text/event-stream",),
@@ -240,7 +276,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/stream",
         READERS,
-        "The same of all accounts that you may ask for: your bank's, your own, or everybody's.",
+        "Stream the history of all accounts that you may read as server-sent events.",
         schemas.Event,
         query=(_FROM, _RECEIPTS, _LEAST),
         kinds=("text/event-stream",),
@@ -252,17 +288,19 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/status",
         _ANYBODY_KNOWN,
-        "How the books are: height, lag, alarms.",
+        "Get the service's status: height, lag and alerts.",
         schemas.Status,
         refusals=(RejectReason.NOT_READY,),
     ),
-    Route("genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "The network's genesis file.", None),
+    Route(
+        "genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "Get the network's genesis document.", None
+    ),
     Route(
         "healthz",
         "GET",
         "/healthz",
         None,
-        "200 while the process runs.",
+        "Liveness check. Returns 200 while the process is running.",
         common.HealthResponse,
     ),
     Route(
@@ -270,7 +308,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/readyz",
         None,
-        "200 while the books are up to date, with their lag; else 503.",
+        "Readiness check. Returns 200 and the lag if the service is up to date, otherwise 503.",
         schemas.Ready,
     ),
     Route(
@@ -278,11 +316,11 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/metrics",
         METRICS_READERS,
-        "Prometheus metrics. The configuration may open them on loopback.",
+        "Get Prometheus metrics. The configuration can allow unauthenticated access on loopback.",
         None,
         kinds=("text/plain", "application/openmetrics-text"),
     ),
-    Route("openapi", "GET", "/openapi.json", None, "This description.", None),
+    Route("openapi", "GET", "/openapi.json", None, "Get this OpenAPI document.", None),
     *KEPT_ROUTES,
     *NOTICES_ROUTES,
     *PAYEES_ROUTES,
@@ -339,7 +377,7 @@ _QUERY: Final[Mapping[str, str]] = {
 
 ABOUT: Final = About(
     "Tallystick books",
-    "History, statements and streams of a settlement network, made from certified blocks.",
+    "History, statements and event streams of a settlement network, built from certified blocks.",
     _PATH,
     _QUERY,
     (
@@ -348,7 +386,7 @@ ABOUT: Final = About(
             "name": MIN_HEIGHT_HEADER,
             "in": "header",
             "required": False,
-            "description": f"The same as the parameter {MIN_HEIGHT}.",
+            "description": f"Equivalent to the query parameter {MIN_HEIGHT}.",
             "schema": {"type": "string", "pattern": _NUMBER},
         },
     ),

@@ -1,7 +1,10 @@
-"""The shapes of every JSON answer of the books, as pydantic models; the OpenAPI document is generated from them.
+"""Pydantic models for the books service's JSON responses. The OpenAPI document is generated from
+them.
 
-Amounts are strings of minor units, since other languages' numbers change above 2**53; `exponent` says how people write them. Bytes are
-lower-case hex, times milliseconds since 1970. A place such as `48210-17` is a cursor and the position in a stream, for ever.
+Amounts are strings of minor units, because numbers above 2**53 lose precision in some languages;
+`exponent` gives the decimal places. Bytes are lowercase hex, and times are Unix milliseconds. A
+position (`place`) such as `48210-17` never changes, and serves as both a paging cursor and a stream
+offset.
 """
 
 from typing import Annotated, Literal, TypeAlias
@@ -31,20 +34,22 @@ KindName: TypeAlias = Literal[
 
 
 class Model(BaseModel):
-    """A JSON object that takes no fields but its own."""
+    """Base class for immutable JSON objects that reject unknown fields."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
 
 class AsOf(Model):
-    """The newest block that the answer takes into account."""
+    """The latest block that the response reflects."""
 
     height: int
     time_ms: int
 
 
 class Party(Model):
-    """An account and its bank: number and name, null and empty where no such account exists."""
+    """An account with its bank's number and name. If the account does not exist, the number is null
+    and the name is empty.
+    """
 
     account: Hex
     participant: int | None
@@ -52,7 +57,7 @@ class Party(Model):
 
 
 class Finding(Model):
-    """What one AML rule saw of a payment, and what it decided."""
+    """The result of evaluating one AML rule on a payment."""
 
     rule: str
     version: int
@@ -65,47 +70,55 @@ class Finding(Model):
 class _Outcome(Model):
     place: PlaceText
     time_ms: int
-    """Time of the block that holds the payment."""
+    """Time of the block that contains the payment."""
     status: StatusName
     reason: str | None
-    """Why it did not settle; null if it did, or if you may not see why."""
+    """Why the payment did not settle; null if it settled or you may not see the reason."""
     advice: str | None
-    """What to do now about a payment that did not settle."""
+    """Recommended next step for a payment that did not settle."""
     id: Hex
     reference: str | None
-    """What the payer's bank calls the payment; only that bank and the payer see it."""
+    """The reference assigned by the payer's bank. Visible only to that bank and the payer."""
     request: Hex | None
-    """What it names: the commitment of the payment request that it pays, or the root of the message that both banks have of it; null for nothing."""
+    """The commitment of the payment request being paid, or the root of the payment message that
+    both banks hold; null if there is neither.
+    """
     refunds: PlaceText | None
-    """The place of the payment that it gives back, in whole or in part; null for other payments."""
+    """The position of the payment that this one refunds in whole or in part; null if it is not a
+    refund.
+    """
     findings: list[Finding]
 
 
 class Line(_Outcome):
-    """One payment as one account saw it: in histories, statements, streams and webhooks."""
+    """A payment from the perspective of one account, as used in histories, statements, streams and
+    webhooks.
+    """
 
     account: Hex
     other: Party | None
-    """Who paid, or was paid; null for an issue."""
+    """The counterparty; null for an issuance."""
     asset: str
     exponent: int
     moved_minor: Minor
-    """What the balance changed by: negative when money left, 0 when nothing moved."""
+    """The change in balance: negative for a debit, 0 if no funds moved."""
     balance_minor: Minor
     """The account's balance after the payment."""
     amount_minor: Minor
-    """What the payment was about."""
+    """The amount of the payment, whether or not it settled."""
 
 
 class Event(Line):
-    """A line as streams tell it."""
+    """A history entry as sent in an event stream."""
 
     receipt: Document | None
-    """With `?receipts=true` alone: the file that `tallystick receipt verify` takes, for those who may have it."""
+    """The receipt, in the format that `tallystick receipt verify` accepts. Included only with
+    `?receipts=true`, and only if you may read it.
+    """
 
 
 class Payment(_Outcome):
-    """One transaction. Payee, asset and amount are null for kinds of transactions that have none."""
+    """A transaction. The payee, asset and amount are null for transaction types that have none."""
 
     kind: KindName
     payer: Party
@@ -116,7 +129,7 @@ class Payment(_Outcome):
 
 
 class OnePayment(Payment):
-    """A payment that was asked for."""
+    """The response to a lookup of a single payment."""
 
     as_of: AsOf
 
@@ -127,13 +140,17 @@ class PageOfLines(Model):
     lines: list[Line]
     as_of: AsOf
     next: PlaceText | None
-    """Ask again with it as `before` (or as `after`, oldest first); null: that was all."""
+    """Pass this as `before` (or as `after` when sorting oldest first) to get the next page; null on
+    the last page.
+    """
     searched_to: PlaceText | None
-    """Set if the search ended early, after as many rows as one answer may cost: it came to this place, and `next` goes on there."""
+    """The position reached, if the search stopped early at its limit on scanned rows. `next`
+    continues from there.
+    """
 
 
 class PageOfPayments(Model):
-    """One page of what a search found."""
+    """One page of payment search results."""
 
     payments: list[Payment]
     as_of: AsOf
@@ -142,7 +159,7 @@ class PageOfPayments(Model):
 
 
 class Ruled(Model):
-    """What somebody decided about a payment that waits."""
+    """A reviewer's decision on a held payment."""
 
     place: PlaceText
     time_ms: int
@@ -150,7 +167,9 @@ class Ruled(Model):
 
 
 class Usual(Model):
-    """What the payer sent of the asset in the `days` before, in at most 200 payments."""
+    """The payer's activity in this asset during the preceding `days` days, based on at most 200
+    payments.
+    """
 
     payments: int
     days: int
@@ -177,25 +196,29 @@ class PayerActivity(Model):
 
 
 class Case(Model):
-    """A payment that waits for a person, or did."""
+    """A payment that is or was held for review."""
 
     payment: Payment
     digest: Hex
-    """What a decision names."""
+    """The transaction digest, by which a decision identifies the payment."""
     until_ms: int
-    """If nobody has decided by then, the money is free again."""
+    """When the hold expires. Without a decision by then, the reserved funds return to the payer."""
     ended: Payment | None
-    """Its final outcome; null while it waits."""
+    """The final outcome; null while the payment is held."""
     decisions: list[Ruled]
-    """For the payer's bank and supervisors, oldest first."""
+    """Reviewers' decisions, oldest first. Visible to the payer's bank and supervisors."""
     usual: Usual | None
-    """For them as well, while it waits."""
+    """The payer's usual activity. Visible to the payer's bank and supervisors while the payment is
+    held.
+    """
     since_held: list[PayerActivity] | None
-    """For the payer's bank and supervisors, while the payment is held."""
+    """The payer's activity since the hold. Visible to the payer's bank and supervisors while the
+    payment is held.
+    """
 
 
 class Cases(Model):
-    """Payments that wait, oldest first."""
+    """One page of held payments, oldest first."""
 
     cases: list[Case]
     total: int
@@ -206,13 +229,13 @@ class Cases(Model):
 
 
 class Balance(Model):
-    """What an account held of one asset."""
+    """An account's balance in one asset."""
 
     asset: str
     exponent: int
     balance_minor: Minor
     since: PlaceText | None
-    """The last payment that changed it."""
+    """The position of the last payment that changed the balance."""
 
 
 class Balances(Model):
@@ -225,27 +248,29 @@ class Balances(Model):
 
 
 class Account(Model):
-    """An account whose history you may ask for."""
+    """An account whose history you may read."""
 
     account: Hex
     participant: int
     bank: str
     serial: int
-    """0: the bank's root account."""
+    """The account's sequence number within its bank; 0 is the root account."""
     tier: int
 
 
 class Accounts(Model):
-    """One page of the accounts that you may ask for: each bank's root account first, then in the order in which they were opened."""
+    """One page of the accounts that you may read. Each bank's root account comes first, then its
+    other accounts in the order opened.
+    """
 
     accounts: list[Account]
     next: Hex | None
-    """Ask again with it as `after`; null: that was all."""
+    """Pass this as `after` to get the next page; null on the last page."""
     as_of: AsOf
 
 
 class Totals(Model):
-    """A period in one asset: opening + in - out = closing."""
+    """A period's totals in one asset: opening + in - out = closing."""
 
     asset: str
     exponent: int
@@ -259,54 +284,56 @@ class Totals(Model):
 
 
 class Statement(Model):
-    """An account's statement: its totals, then every line in ledger order."""
+    """An account statement: the totals, followed by every entry in ledger order."""
 
     account: Hex
     first_height: int
     last_height: int
-    """`first_height` - 1 if no block falls into the period."""
+    """Equals `first_height` - 1 if the period contains no block."""
     as_of: AsOf
     totals: list[Totals]
     lines: list[Line]
 
 
 class Decision(Model):
-    """One thing that people have changed."""
+    """A change to one limit, tier, asset or role."""
 
     kind: Literal["limit", "tier", "asset", "role"]
     from_height: int
-    """The first block in which it holds."""
+    """The first block in which the change applies."""
     asset: str | None
     exponent: int | None
     rule: str | None
-    """Of a limit: R01 for one payment, R04 for 24 hours."""
+    """For a limit, its rule: R01 (per payment) or R04 (per 24 hours)."""
     tier: int | None
-    """Of a limit: for accounts of which tier."""
+    """For a limit, the account tier to which it applies."""
     account: Hex | None
-    """Whose tier it is."""
+    """For a tier change, the affected account."""
     role: str | None
     before: str | None
-    """Minor units of a limit, a tier, or the account that had the role; null if there was none."""
+    """The previous limit in minor units, tier, or role holder's account; null if there was none."""
     after: str
-    """The same since then; of a new asset how much there may be."""
+    """The new value, in the same format as `before`. For a new asset, its supply cap."""
 
 
 class SignedChange(Model):
-    """One signed transaction with all that it changed."""
+    """A signed governance transaction and the changes that it made."""
 
     place: PlaceText
     time_ms: int
     account: Party
-    """Whose keys signed."""
+    """The account that signed the transaction."""
     keys: list[Hex]
-    """Those that did."""
+    """The public keys that signed the transaction."""
     id: Hex
-    """With the account it names the receipt that proves the change."""
+    """The transaction id. Together with the account, it identifies the receipt that proves the
+    change.
+    """
     decisions: list[Decision]
 
 
 class Changes(Model):
-    """One page of what people have changed, the newest first."""
+    """One page of governance changes, newest first."""
 
     changes: list[SignedChange]
     next: PlaceText | None
@@ -314,27 +341,31 @@ class Changes(Model):
 
 
 class ProofsMade(Model):
-    """Proofs of a period that is over: they are there once `reached` is `last_height`."""
+    """Progress of proof generation for a past period. The proofs are ready when `reached` equals
+    `last_height`.
+    """
 
     first_height: int
     last_height: int
     reached: int
-    """How far the blocks have been executed again."""
+    """The height up to which blocks have been replayed."""
     why: str
-    """Why there will be none; empty otherwise."""
+    """Why proof generation failed; empty otherwise."""
 
 
 class ProofsKept(Model):
-    """From now on the books keep proofs of this account, from which they make statements that verify offline."""
+    """Confirmation that the books service now stores proofs for this account, for statements that
+    can be verified offline.
+    """
 
     account: Hex
     kept: Literal[True]
     made: ProofsMade | None
-    """With `?period=` alone."""
+    """Set only if the request specified a period."""
 
 
 class Alarm(Model):
-    """Something that an operator must look at."""
+    """An alert that requires an operator's attention."""
 
     kind: str
     since_ms: int
@@ -344,7 +375,7 @@ class Alarm(Model):
 
 
 class Status(Model):
-    """How far the books have come, and whether they are ready."""
+    """The indexing progress and readiness of the books service."""
 
     name: str
     network: str
@@ -352,22 +383,22 @@ class Status(Model):
     genesis_hash: Hex
     version: str
     time_zone: str
-    """In which a day begins at midnight."""
+    """The time zone that determines when each day starts."""
     height: int
     time_ms: int
     lag_ms: int
-    """Age of the newest block here."""
+    """Age of the latest indexed block."""
     ready: bool
     missing: list[str]
-    """Why they are not ready, one sentence each."""
+    """The reasons why the service is not ready."""
     alarms: list[Alarm]
-    """Alarms that have not ended; empty without the scope `read:all`."""
+    """Open alerts; empty without the scope `read:all`."""
 
 
 class Ready(Model):
-    """Whether the database answers and its newest block is recent."""
+    """Whether the database responds and the latest indexed block is recent."""
 
     ready: bool
     missing: list[str]
     lag_ms: int | None
-    """Age of the newest block here; null while nobody knows."""
+    """Age of the latest indexed block; null if unknown."""

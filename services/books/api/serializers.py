@@ -1,6 +1,8 @@
-"""What the books answer, in the shapes that leave them: the same JSON for one payment in histories, streams and webhooks.
+"""Serializes query results to JSON, so that a payment looks the same in histories, streams and
+webhooks.
 
-Not here: who may see what. What he may not is None or empty already (`services.books.queries`).
+Access control happens earlier: the `queries` package has already cleared any field that the viewer
+may not see.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,12 +22,16 @@ from tallystick.services.books.unknown_entries import STATUS_NAMES, EntryStatus
 
 
 def json_text(document: Mapping[str, Any]) -> str:
-    """Write a document as the models of `schemas` would write it, ten times as fast."""
+    """Serialize a document to the same JSON as the models in `schemas` would, about ten times
+    faster.
+    """
     return msgspec.json.encode(document).decode()
 
 
 def event_document(line: view_models.Line) -> dict[str, Any]:
-    """The JSON object of one event, for streams, webhooks and histories: what `schemas.Line` describes, in its order."""
+    """Serialize a history entry for streams, webhooks and histories, with the fields and order of
+    `schemas.Line`.
+    """
     return _outcome(line) | {
         "account": line.account.hex(),
         "other": _party(line.other),
@@ -38,7 +44,7 @@ def event_document(line: view_models.Line) -> dict[str, Any]:
 
 
 def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
-    """The JSON object of one payment: what `schemas.Payment` describes, in its order."""
+    """Serialize a payment with the fields and order of `schemas.Payment`."""
     asset, amount = payment.asset, payment.asked_minor
     return _outcome(payment) | {
         "kind": KIND_NAMES.get(payment.kind, "unknown").lower(),
@@ -51,7 +57,7 @@ def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
 
 
 def case_document(case: view_models.Case) -> dict[str, Any]:
-    """The JSON object of a payment that waits, or did: what `schemas.Case` describes."""
+    """Serialize a current or past held payment with the fields of `schemas.Case`."""
     usual = case.usual
     return {
         "payment": payment_document(case.payment),

@@ -1,7 +1,9 @@
-"""Statements over any period, of any length, as JSON, JSON Lines, CSV (RFC 4180) and workbooks of Excel.
+"""Exports statements of any period and length as JSON, JSON Lines, CSV (RFC 4180) or Excel
+workbooks.
 
-They leave page by page at the speed at which their client reads: no page is kept, and no read of the database outlasts one. The last
-height is fixed at the beginning, so new payments do not get in. What breaks off has no regular end.
+A statement is streamed page by page, as fast as the client reads. No page is kept, and no database
+read spans more than one page. The last height is fixed at the start, so newer payments are
+excluded. On failure the connection is aborted, so that a partial export cannot look complete.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -51,26 +53,29 @@ KINDS: Final = {
     "jsonl": "application/jsonl",
     "xlsx": table_export.KINDS["xlsx"],
 }
-"""Format → content type."""
+"""Content type of each export format."""
 
 
 async def statement(request: web.Request) -> web.StreamResponse:
-    """Route `statement`."""
+    """Stream an account's statement to an API client."""
     return await send_statement(request, viewer_in(request))
 
 
 async def send_statement(
     request: web.Request, viewer: Viewer, for_people: bool = False
 ) -> web.StreamResponse:
-    """Send the statement of the account in the path, over the period in the query. `for_people`: the pages use it too, with the viewer of their
-    session, and CSV is then as his spreadsheet reads it."""
+    """Stream the statement for the account in the path and the period in the query.
+
+    The web pages call this with their session's viewer and `for_people`, which formats CSV for the
+    user's spreadsheet locale.
+    """
     parts = request.app[BOOKS]
     account = path_bytes(request, "account", 20)
     known = PERIOD | {"asset", "format", "decimal", MIN_HEIGHT}
     query = query_of(request, known)
     kind = query.get("format") or _kind_accepted(request)
     if kind not in KINDS:
-        raise Refused(RejectReason.BAD_REQUEST, f"format is one of {', '.join(KINDS)}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"format must be one of {', '.join(KINDS)}.")
     asset = query["asset"].upper() if "asset" in query else None
     style = table_export.style_of(request) if for_people or "decimal" in query else PLAIN
 
@@ -113,7 +118,7 @@ def _kind_accepted(request: web.Request) -> str:
 async def _lines(
     books: Books, viewer: Viewer, found: StatementHead, asset: str | None
 ) -> AsyncIterator[Sequence[Line]]:
-    """Yield the statement's lines in ledger order, read page by page."""
+    """Yield the statement's entries in ledger order, one page at a time."""
     wanted: queries.Wanted | None = queries.Wanted(
         after=Place(found.first_height, -1),
         before=Place(found.last_height + 1, 0),

@@ -1,4 +1,4 @@
-"""Handlers for statements with proofs, and for accounts whose proofs are to be kept (`services.books.statement_proofs`)."""
+"""HTTP handlers for downloading statements with proofs and for enabling proofs on an account."""
 
 import asyncio
 from collections.abc import Mapping
@@ -30,17 +30,19 @@ from tallystick.services.books.view_models import AsOf
 
 
 def new_proving_room() -> Room:
-    """Return the counter that bounds how many proven statements one server makes at once."""
-    again = "Ask again when one has been made."
+    """Create the limiter for the number of statements with proofs that a server generates
+    concurrently.
+    """
+    again = "Try again when one has finished."
     most = bounds.PROVEN_STATEMENTS_MAX
-    return Room(1, most, "statements with proofs are under way", again)
+    return Room(1, most, "statements with proofs are in progress", again)
 
 
 PROVING: web.AppKey[Room] = web.AppKey("proving", Room)
 
 
 async def proven_statement(request: web.Request) -> web.Response:
-    """Route `proven_statement`: a file that verifies offline, and shows an entry that was left out."""
+    """Return a statement that can be verified offline. Verification detects any omitted entry."""
     parts, viewer = request.app[BOOKS], viewer_in(request)
     account = path_bytes(request, "account", 20)
     query = query_of(request, PERIOD | {MIN_HEIGHT})
@@ -61,17 +63,24 @@ async def proven_statement(request: web.Request) -> web.Response:
 
 
 def _heights(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
-    """The blocks of a time that is over. `Refused` if it is not, or has none."""
+    """Return the first and last height of a past period. Raise `Refused` if it has not ended or
+    contains no block.
+    """
     if "period" in query:
         return past_heights(look, query["period"], zone)
     first, last = heights_from(look, query, zone)
     if not 1 <= first <= height_of(look, last):
-        raise Refused(RejectReason.BAD_REQUEST, "A statement goes from a block to a later one.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The period must contain at least one block, starting at height 1 or later.",
+        )
     return first, last
 
 
 async def keep_proofs(request: web.Request) -> web.Response:
-    """Route `keep_proofs`: from now on the books keep proofs of the account, and make those of a period that is over if one is named."""
+    """Start storing proofs for an account. If the query specifies a past period, also queue proof
+    generation for it.
+    """
     parts = request.app[BOOKS]
     account = path_bytes(request, "account", 20)
     query = query_of(request, PERIOD | {MIN_HEIGHT})

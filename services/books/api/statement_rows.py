@@ -1,4 +1,6 @@
-"""A statement as the rows of a table: each asset's opening balance, the payments, each asset's closing balance."""
+"""Converts a statement to table rows: the opening balance of each asset, the payments, then the
+closing balances.
+"""
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -13,24 +15,26 @@ COLUMNS: Final = (
     Column("entry", "Entry", 16),
     Column("time", "Time", 19),
     Column("account", "Account", 42),
-    Column("counterparty", "From or to account", 42),
-    Column("counterparty_bank", "From or to bank", 22),
+    Column("counterparty", "Counterparty account", 42),
+    Column("counterparty_bank", "Counterparty bank", 22),
     Column("asset", "Asset", 7),
-    Column("amount", "Balance changed by", 18),
+    Column("amount", "Balance change", 18),
     Column("balance", "Balance", 18),
     Column("status", "Outcome", 10),
     Column("reason", "Reason", 20),
     Column("reference", "Reference", 28),
     Column("id", "Id", 66),
     Column("height", "Block", 9),
-    Column("index", "Place in block", 13),
+    Column("index", "Index in block", 13),
     Column("request", "Payment request", 20),
-    Column("refunded_height", "Refunds block", 13),
-    Column("refunded_index", "Refunds place", 13),
-    Column("payment_amount", "Amount of the payment", 20),
-    Column("counterparty_name", "From or to", 28),
+    Column("refunded_height", "Refunded block", 13),
+    Column("refunded_index", "Refunded index", 13),
+    Column("payment_amount", "Payment amount", 20),
+    Column("counterparty_name", "Counterparty", 28),
 )
-"""Height and index stand apart: a spreadsheet takes `12-5` for a day in May. Programs read these names; new ones are added at the end."""
+"""Statement columns. Height and index are separate, because spreadsheets read `12-5` as a date.
+Programs depend on these names; add new columns at the end.
+"""
 
 _READ_FIRST: Final = (
     "entry", "time", "counterparty_name", "counterparty_bank", "reference", "asset", "amount", "balance", "status", "reason", "payment_amount",
@@ -40,12 +44,14 @@ _FOR_PEOPLE: Final = sorted(
     key=lambda at: (*_READ_FIRST, COLUMNS[at].name).index(COLUMNS[at].name),
 )
 WORKBOOK_COLUMNS: Final = tuple(COLUMNS[at] for at in _FOR_PEOPLE)
-"""The same in the order in which people read them: who, what for and how much stand in front of the long numbers."""
+"""The columns reordered for Excel, with the counterparty, reference and amount before the long
+ids.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class StatementHead:
-    """The beginning of a statement, before its lines."""
+    """A statement's account, period and totals, which precede its entries."""
 
     account: bytes
     first_height: int
@@ -55,7 +61,7 @@ class StatementHead:
 
 
 async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
-    """Yield the rows in ledger order, a page at a time."""
+    """Yield a statement's rows in ledger order, one page at a time."""
     yield [_balance("opening balance", found, each) for each in found.totals]
     async for page in lines:
         yield [_payment(line) for line in page]
@@ -63,7 +69,7 @@ async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Se
 
 
 async def workbook_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
-    """Yield the same rows in the order of `WORKBOOK_COLUMNS`."""
+    """Yield a statement's rows with the cells in the order of `WORKBOOK_COLUMNS`."""
     async for page in statement_rows(found, lines):
         yield [[row[at] for at in _FOR_PEOPLE] for row in page]
 

@@ -1,6 +1,8 @@
-"""Handlers for operators: status, health, readiness, metrics, and the two documents (genesis, OpenAPI).
+"""HTTP handlers for status, health, readiness, metrics, the genesis document and the OpenAPI
+document.
 
-The books are ready while the database answers and its newest block is at most `ready_lag_ms` old.
+The books service is ready while its database responds and the latest indexed block is at most
+`ready_lag_ms` old.
 """
 
 import shutil
@@ -30,46 +32,53 @@ _NOTHING: Final = view_models.AsOf(0, 0)
 
 
 class BooksGauges:
-    """The gauges, set whenever metrics are scraped."""
+    """Prometheus gauges of the books service, updated on each scrape."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
-        self.height = Gauge("tallystick_books_height", "Newest block here.", registry=registry)
+        self.height = Gauge(
+            "tallystick_books_height", "Height of the latest indexed block.", registry=registry
+        )
         self.age_s = Gauge(
-            "tallystick_books_block_age_seconds", "Age of the newest block here.", registry=registry
+            "tallystick_books_block_age_seconds",
+            "Age of the latest indexed block.",
+            registry=registry,
         )
-        self.up = Gauge("tallystick_books_up", "1 while the database answers.", registry=registry)
-        self.alarms = Gauge(
-            "tallystick_books_alarms", "Alarms that have not ended.", registry=registry
+        self.up = Gauge(
+            "tallystick_books_up", "1 if the database responds, otherwise 0.", registry=registry
         )
+        self.alarms = Gauge("tallystick_books_alarms", "Number of open alerts.", registry=registry)
         self.open_alarms = Gauge(
             "tallystick_books_open_alarms",
-            "The same by kind.",
+            "Number of open alerts by kind.",
             ["kind"],
             registry=registry,
         )
-        self.streams = Gauge("tallystick_books_streams", "Open streams.", registry=registry)
+        self.streams = Gauge(
+            "tallystick_books_streams", "Number of open event streams.", registry=registry
+        )
         self.given_up = Gauge(
             "tallystick_books_webhook_events_given_up",
-            "Events that did not arrive within three days, and wait for somebody to send them again.",
+            "Webhook events that were not delivered within three days and need a manual retry.",
             registry=registry,
         )
 
         self.lapsing = Gauge(
             "tallystick_books_waiting_lapsing",
-            "Payments that wait for a person, and lapse before the next working day.",
+            "Held payments that expire before the next working day.",
             registry=registry,
         )
 
 
 def watch_disk(registry: CollectorRegistry, database: Database) -> None:
-    """Have the metrics tell how much room a SQLite file has, under the name that nodes use, so that their alarm is about the books, too.
+    """Export the free disk space for a SQLite database, under the metric name that nodes use, so
+    that the same alert covers it.
 
-    The disk of a PostgreSQL is its server's.
+    A PostgreSQL server's disk must be monitored separately.
     """
     if isinstance(database, SqliteDatabase):
         folder = database.path.parent
         free = Gauge(
-            "tallystick_disk_free_bytes", "Room on the disk of the data.", registry=registry
+            "tallystick_disk_free_bytes", "Free space on the data disk.", registry=registry
         )
         free.set_function(lambda: shutil.disk_usage(folder).free)
 
@@ -96,17 +105,17 @@ def _for_metrics(
 
 
 def missing_for_ready(parts: BooksParts, as_of: view_models.AsOf) -> list[str]:
-    """Return why the books are not ready, one sentence each; empty if they are."""
+    """Return the reasons why the books service is not ready, or an empty list if it is."""
     if as_of == _NOTHING:
-        return ["there is no block here yet"]
+        return ["no block has been indexed yet"]
     age_ms = parts.now_ms() - as_of.time_ms
     if age_ms <= parts.ready_lag_ms:
         return []
-    return [f"the newest block is {age_ms} ms old, more than {parts.ready_lag_ms}"]
+    return [f"the latest indexed block is {age_ms} ms old; the limit is {parts.ready_lag_ms} ms"]
 
 
 async def status(request: web.Request) -> web.Response:
-    """Route `status`."""
+    """Return the service's height, lag, readiness and open alerts."""
     parts, viewer = request.app[BOOKS], viewer_in(request)
     as_of, alarms = await parts.books.ask(_newest_with_alarms, viewer)
     genesis, missing = parts.books.genesis, missing_for_ready(parts, as_of)
@@ -138,18 +147,18 @@ async def status(request: web.Request) -> web.Response:
 
 
 async def genesis(request: web.Request) -> web.Response:
-    """Route `genesis`."""
+    """Return the network's genesis document."""
     body = genesis_to_json(request.app[BOOKS].books.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
 async def healthz(request: web.Request) -> web.Response:
-    """Route `healthz`."""
+    """Respond with 200 to show that the process is running."""
     return web.json_response({"status": "ok"})
 
 
 async def readyz(request: web.Request) -> web.Response:
-    """Route `readyz`."""
+    """Respond with 200 if the service is ready, or with 503 and the reasons if it is not."""
     parts = request.app[BOOKS]
     try:
         as_of = await parts.books.ask(_newest)
@@ -165,7 +174,7 @@ async def readyz(request: web.Request) -> web.Response:
 
 
 async def metrics(request: web.Request) -> web.Response:
-    """Route `metrics`."""
+    """Update the gauges and return the Prometheus metrics."""
     parts, gauges = request.app[BOOKS], request.app[GAUGES]
     try:
         morning_ms = next_working_day_ms(parts.now_ms(), parts.zone)
@@ -186,5 +195,5 @@ async def metrics(request: web.Request) -> web.Response:
 
 
 async def openapi(request: web.Request) -> web.Response:
-    """Route `openapi`."""
+    """Return the OpenAPI document."""
     return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -1,6 +1,7 @@
-"""Tables as files, of any length: CSV leaves row by row at the speed at which its client reads, a workbook once it is written.
+"""Streams tables of any length as CSV or Excel files.
 
-What breaks off has no regular end.
+CSV is sent as fast as the client reads; a workbook is sent once it is complete. On failure the
+connection is aborted, so that a partial file cannot look complete.
 """
 
 import asyncio
@@ -33,17 +34,17 @@ Pieces: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
 
 WORKBOOK: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 KINDS: Final = {"csv": "text/csv", "xlsx": WORKBOOK}
-"""Format → content type, of whatever is a table."""
+"""Content type of each table format."""
 _PIECE_BYTES: Final = 64 * 1024
 
 
 def new_room() -> Room:
-    """Return the counter that bounds how many exports one server sends at once."""
+    """Create the limiter for the number of exports that a server sends concurrently."""
     return Room(
         bounds.EXPORTS_PER_PRINCIPAL_MAX,
         bounds.EXPORTS_MAX,
-        "statements are under way",
-        "Ask again when one has ended.",
+        "exports are in progress",
+        "Try again when one has finished.",
     )
 
 
@@ -52,29 +53,31 @@ EXPORTS: web.AppKey[Room] = web.AppKey("exports", Room)
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """What leaves as a file."""
+    """A table to export as a file."""
 
     name: str
-    """Of the workbook's sheet."""
+    """The name of the worksheet."""
     columns: Sequence[Column]
     rows: Rows
 
 
 def style_of(request: web.Request) -> Style:
-    """Return how the spreadsheet of whoever asks reads CSV: `decimal` in the address says, or else the languages of his browser."""
+    """Return the CSV style for the client's spreadsheet, from the `decimal` parameter or else the
+    Accept-Language header.
+    """
     decimal = request.query.get("decimal", "").strip()
     if decimal not in ("", "comma", "point"):
-        raise Refused(RejectReason.BAD_REQUEST, "decimal is comma or point.")
+        raise Refused(RejectReason.BAD_REQUEST, "decimal must be comma or point.")
     return style_for(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
 
 
 async def send_table(
     request: web.Request, viewer_name: str, file_name: str, table: Table, zone: ZoneInfo
 ) -> web.StreamResponse:
-    """Send a table to a person: `format` in the address is xlsx or csv."""
+    """Send a table as a download. The `format` parameter selects xlsx (the default) or csv."""
     kind = request.query.get("format", "xlsx")
     if kind not in KINDS:
-        raise Refused(RejectReason.BAD_REQUEST, f"format is one of {', '.join(KINDS)}.")
+        raise Refused(RejectReason.BAD_REQUEST, f"format must be one of {', '.join(KINDS)}.")
     style = style_of(request)
     headers = {
         hdrs.CONTENT_TYPE: KINDS[kind],
@@ -89,7 +92,7 @@ async def send_table(
 
 
 def pieces_of(table: Table, kind: str, zone: ZoneInfo, style: Style = PLAIN) -> Pieces:
-    """Return the file of a table, piece by piece."""
+    """Return an iterator over the chunks of a table's file in the format `kind`."""
     return _workbook(table, zone) if kind == "xlsx" else _csv(table, zone, style)
 
 
@@ -101,7 +104,7 @@ async def _csv(table: Table, zone: ZoneInfo, style: Style) -> AsyncIterator[str]
 
 
 async def _workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
-    """Write it beside the rows that come, in a thread, then read it."""
+    """Write the rows to a temporary workbook in a worker thread, then yield the file in chunks."""
     with TemporaryDirectory(prefix="tallystick-") as folder:
         file = Path(folder) / "table.xlsx"
         book = await asyncio.to_thread(Workbook, file, table.name, table.columns, zone)
@@ -114,7 +117,9 @@ async def _workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
 
 
 async def send_pieces(request: web.Request, response: web.StreamResponse, pieces: Pieces) -> None:
-    """Send the pieces, each once the client has nearly read the one before."""
+    """Stream the chunks to the client, writing each one when the previous one has nearly
+    drained.
+    """
     await response.prepare(request)
     try:
         async for piece in pieces:
@@ -123,5 +128,5 @@ async def send_pieces(request: web.Request, response: web.StreamResponse, pieces
         await response.write_eof()
     except (TimeoutError, OSError, OperationalError, Refused) as error:
         if request.transport is not None:
-            request.transport.abort()  # the client must not see a regular end
-        raise ConnectionResetError(f"a file broke off: {error}") from None
+            request.transport.abort()  # the client must not mistake this for a complete file
+        raise ConnectionResetError(f"export interrupted: {error}") from None

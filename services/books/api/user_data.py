@@ -1,4 +1,6 @@
-"""Handlers for what people add to the books: references, notes, webhooks. It is on the disk when the answer leaves."""
+"""HTTP handlers for data that users add to the books service: references, notes and webhooks.
+Writes are durable before the response is sent.
+"""
 
 import json
 import time
@@ -37,7 +39,7 @@ _SHOWN_MAX: Final = 200
 
 
 async def note_references(request: web.Request) -> web.Response:
-    """Route `note_references`."""
+    """Save references for payments from the caller's accounts."""
     body = await _body(request, schemas.References)
     named = [
         ((bytes.fromhex(each.account.removeprefix("0x")), bytes(id_of(each.id))), each.reference)
@@ -56,7 +58,7 @@ async def note_references(request: web.Request) -> web.Response:
 
 
 async def notes_beside(request: web.Request) -> web.Response:
-    """Route `notes`."""
+    """Return the notes that the caller's organization has attached to a payment."""
     account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
     viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
     found = await ask(
@@ -66,7 +68,7 @@ async def notes_beside(request: web.Request) -> web.Response:
 
 
 async def write_note(request: web.Request) -> web.Response:
-    """Route `write_note`."""
+    """Attach a note to a payment."""
     account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
     text = (await _body(request, schemas.NewNote)).text
     refuse_card_numbers([text], "a note")
@@ -77,14 +79,14 @@ async def write_note(request: web.Request) -> web.Response:
 
 
 async def list_webhooks(request: web.Request) -> web.Response:
-    """Route `webhooks`."""
+    """Return the caller's webhooks."""
     viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
     found = await ask(request, lambda look: subscriptions.of(look.connection, keys, viewer))
     return _answer(schemas.Webhooks(webhooks=[schemas.Webhook(**_webhook(each)) for each in found]))
 
 
 async def add_webhook(request: web.Request) -> web.Response:
-    """Route `add_webhook`."""
+    """Create a webhook and return it with its signing secret."""
     body, viewer = await _body(request, schemas.NewWebhook), viewer_in(request)
     target_of(body.url, request.app[BOOKS].webhooks)
     account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
@@ -109,19 +111,19 @@ async def add_webhook(request: web.Request) -> web.Response:
 
 
 async def remove_webhook(request: web.Request) -> web.Response:
-    """Route `remove_webhook`."""
+    """Delete one of the caller's webhooks."""
     await _keep(request, subscriptions.remove, viewer_in(request), _number(request))
     return _answer(schemas.Removed(removed=True))
 
 
 async def change_secret(request: web.Request) -> web.Response:
-    """Route `change_webhook_secret`."""
+    """Rotate a webhook's signing secret and return the new one."""
     made = await _keep(request, subscriptions.change_secret, viewer_in(request), _number(request))
     return _answer(schemas.WebhookSecret(**_webhook(made), secret=made.secrets[0]))
 
 
 async def test_webhook(request: web.Request) -> web.Response:
-    """Route `test_webhook`."""
+    """Send a test event to a webhook and report whether it was delivered."""
     viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
     webhook = await ask(
         request, lambda look: subscriptions.one(look.connection, keys, viewer, number)
@@ -133,7 +135,7 @@ async def test_webhook(request: web.Request) -> web.Response:
 
 
 async def undelivered(request: web.Request) -> web.Response:
-    """Route `undelivered`."""
+    """Return one page of a webhook's undelivered events."""
     viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
     after = (
         subscriptions.event_from(request.query["after"]) if "after" in request.query else (-1, 0)
@@ -158,7 +160,7 @@ async def undelivered(request: web.Request) -> web.Response:
 
 
 async def send_again(request: web.Request) -> web.Response:
-    """Route `send_again`."""
+    """Schedule all of a webhook's undelivered events for immediate redelivery."""
     now_ms = time.time_ns() // 1_000_000
     count = await _keep(
         request, subscriptions.send_again, viewer_in(request), _number(request), now_ms
@@ -186,25 +188,27 @@ async def _keep(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """`work(connection, vault, …)`, on the disk when this returns."""
+    """Run `work(connection, vault, …)` in a write transaction that is durable when this returns."""
     books = request.app[BOOKS].books
     return await books.database.keep(work, books.keys, *args, **kwargs)
 
 
 async def _body(request: web.Request, shape: type[M]) -> M:
-    """The request's JSON, or `Refused(BAD_REQUEST)` with its first fault."""
+    """Parse the request's JSON body as `shape`. Raise `Refused(BAD_REQUEST)` with the first
+    validation error.
+    """
     try:
         return shape.model_validate_json(await request.read())
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(map(str, first["loc"])) or "the body"
+        where = ".".join(map(str, first["loc"])) or "request body"
         raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
 
 
 def _number(request: web.Request) -> int:
     text = request.match_info["number"]
     if not (text.isascii() and text.isdecimal() and len(text) <= 9):
-        raise Refused(RejectReason.NOT_FOUND, "You have no webhook of this number.")
+        raise Refused(RejectReason.NOT_FOUND, "You have no webhook with this number.")
     return int(text)
 
 

@@ -1,4 +1,4 @@
-"""The rows for what people add to the books: references, notes, webhooks."""
+"""Route definitions for references, notes and webhooks."""
 
 from typing import Final
 
@@ -23,7 +23,8 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "PUT",
         "/v1/references",
         frozenset({Scope.READ_OWN}),
-        "Keep what your bank calls its payments: you find them by it, and see it beside them. It is never on the ledger.",
+        "Save your bank's references for its payments. References are searchable and shown "
+        "with the payment, but never written to the ledger.",
         schemas.Noted,
         request=schemas.References,
         refusals=_BODY,
@@ -33,7 +34,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/payments/{account}/{id}/notes",
         _HOUSES,
-        "What your own house has written beside a payment.",
+        "List the notes that your organization has attached to a payment.",
         schemas.Notes,
         refusals=_BODY,
     ),
@@ -42,7 +43,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/payments/{account}/{id}/notes",
         _HOUSES,
-        "Write a note beside a payment, for your own house.",
+        "Attach a note to a payment. Only your organization can see it.",
         schemas.Note,
         request=schemas.NewNote,
         refusals=_BODY,
@@ -52,7 +53,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/webhooks",
         _READERS,
-        "Your webhooks, and how much waits for each.",
+        "List your webhooks and the number of pending events for each.",
         schemas.Webhooks,
         refusals=(RejectReason.NOT_READY,),
     ),
@@ -61,7 +62,8 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/webhooks",
         _READERS,
-        "Have payments told to an address, signed as Standard Webhooks has it. The operator names the hosts that may get any.",
+        "Create a webhook for payment events, signed according to Standard Webhooks. The "
+        "URL's host must be on the operator's allowlist.",
         schemas.WebhookSecret,
         request=schemas.NewWebhook,
         refusals=_BODY,
@@ -71,7 +73,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "DELETE",
         "/v1/webhooks/{number}",
         _READERS,
-        "End a webhook, and what waits for it.",
+        "Delete a webhook and its pending events.",
         schemas.Removed,
         refusals=_BODY,
     ),
@@ -80,7 +82,8 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/webhooks/{number}/secret",
         _READERS,
-        "Sign with a new secret, and with the present one as well until the next change.",
+        "Rotate the signing secret. Events are signed with both the new and the previous "
+        "secret until the next rotation.",
         schemas.WebhookSecret,
         refusals=_BODY,
     ),
@@ -89,7 +92,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/webhooks/{number}/test",
         _READERS,
-        "Send a test event now, and say whether it arrived.",
+        "Send a test event and report whether it was delivered.",
         schemas.Tested,
         refusals=_BODY,
     ),
@@ -98,7 +101,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/webhooks/{number}/undelivered",
         _READERS,
-        "Events that have not arrived, the oldest first, and why.",
+        "List undelivered events and the reason for each failure, oldest first.",
         schemas.UndeliveredEvents,
         query=(("after", "Cursor: the value of `next` on the previous page."),),
         refusals=_BODY,
@@ -108,7 +111,7 @@ KEPT_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/webhooks/{number}/undelivered",
         _READERS,
-        "Send everything that has not arrived again, now.",
+        "Retry all undelivered events now.",
         schemas.SentAgain,
         refusals=_BODY,
     ),

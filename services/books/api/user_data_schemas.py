@@ -1,4 +1,4 @@
-"""The shapes of what people add to the books: references, notes, webhooks."""
+"""Request and response schemas for references, notes and webhooks."""
 
 from typing import Annotated
 
@@ -14,11 +14,11 @@ IdText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 
 
 class Reference(Model):
-    """What the payer's bank calls a payment."""
+    """The reference that the payer's bank assigns to a payment."""
 
     account: AccountText
     id: IdText
-    """32 bytes hex, or the text from which the payer's wallet made it."""
+    """The payment id: 32 bytes in hex, or the text from which the payer's wallet derived it."""
     reference: Annotated[str, StringConstraints(min_length=1, max_length=TEXT_MAX)]
 
 
@@ -27,7 +27,7 @@ class References(Model):
 
 
 class Noted(Model):
-    """How many references are kept."""
+    """The number of references saved."""
 
     noted: int
 
@@ -49,28 +49,28 @@ class Notes(Model):
 class NewWebhook(Model):
     url: Annotated[str, StringConstraints(min_length=1, max_length=1_024)]
     account: AccountText | None = None
-    """One account's payments; null: all that you may see."""
+    """Send only this account's payments; null for all payments that you may see."""
     after: PlaceText | None = None
-    """Begin behind a place; null: from now on."""
+    """Start after this position; null to start with new payments."""
 
 
 class Webhook(Model):
-    """Who is told of payments by HTTP."""
+    """A subscription that delivers payment events to a URL."""
 
     number: int
     url: str
     account: Hex | None
     told_up_to: PlaceText
     waiting: int
-    """Events that have not arrived, and are sent again."""
+    """The number of undelivered events that will be retried."""
     given_up: int
-    """Events that are sent again only when somebody asks."""
+    """The number of failed events that are retried only on request."""
     state: str
     """`active`, `paused` (after `Retry-After`) or `disabled` (after 410 Gone)."""
 
 
 class WebhookSecret(Webhook):
-    """With the secret that signs, which is shown once."""
+    """A webhook with its signing secret. The secret is shown only once."""
 
     secret: str
 
@@ -80,14 +80,14 @@ class Webhooks(Model):
 
 
 class Undelivered(Model):
-    """One event that has not arrived."""
+    """A webhook event that has not been delivered."""
 
     id: str
-    """Its `webhook-id`."""
+    """The value of the event's `webhook-id` header."""
     place: PlaceText
     attempts: int
     next_ms: int | None
-    """Null: given up."""
+    """Time of the next attempt; null if automatic retries have stopped."""
     why: str
 
 
@@ -102,7 +102,7 @@ class SentAgain(Model):
 
 
 class Tested(Model):
-    """Whether a test event arrived, and if not, why."""
+    """Whether a test event was delivered, and the reason if it was not."""
 
     arrived: bool
     why: str

@@ -1,11 +1,15 @@
-"""Turns the scopes of a token or certificate into a `Viewer`, which says what the client may see. No other module does."""
+"""Maps the scopes of a token or certificate to a `Viewer`, which determines what the client may
+see. This is the only module that does so.
+"""
 
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.services.books.visibility import Viewer
 
 
 def viewer_of(principal: Principal) -> Viewer:
-    """Return the viewer with the narrowest rights: a token that is bound to accounts sees only these, whatever its other scopes."""
+    """Return the most restrictive viewer for `principal`. A token bound to accounts sees only those
+    accounts, regardless of its other scopes.
+    """
     if Scope.READ_ACCOUNTS in principal.scopes:
         return Viewer(principal.name, accounts=frozenset(principal.accounts))
     if Scope.READ_ALL in principal.scopes:

@@ -1,4 +1,4 @@
-"""The events that webhooks tell: those of the streams, in the envelope of Standard Webhooks."""
+"""Builds webhook events: the same events as in streams, in the Standard Webhooks envelope."""
 
 import json
 from collections.abc import Sequence
@@ -17,29 +17,31 @@ KIND: Final = "payment"
 
 
 def moment(time_ms: int) -> dict[str, object]:
-    """When an event happened. The standard wants ISO 8601, which `time` has; `timestamp` keeps the seconds that receivers know from before."""
+    """Return an event's time fields. `time` is ISO 8601, as Standard Webhooks requires; `timestamp`
+    keeps the Unix seconds that existing receivers expect.
+    """
     written = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return {"timestamp": time_ms // 1000, "time": written.replace("+00:00", "Z")}
 
 
 class LedgerEvents:
-    """Implements `telling.worker.Events` on the books."""
+    """Event source for the webhook worker (`Events`), backed by the books database."""
 
     def __init__(self, books: Books) -> None:
         self._books = books
 
     async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
-        """See `Events.after`."""
+        """Return the webhook's next page of events and the position reached; see `Events.after`."""
         return await self._books.ask(_after, webhook, most)
 
     async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
-        """See `Events.at`."""
+        """Return the event for one side of the payment at `position`, or None; see `Events.at`."""
         return await self._books.ask(_at, webhook, position, side)
 
 
 def _after(look: Look, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
     page = events_after(look, webhook.viewer, webhook.account, place_at(webhook.position), most)
-    if page.next is None:  # a replica may be behind what the webhook has been told
+    if page.next is None:  # this replica may be behind the webhook's position
         reached = Place(look.as_of.height, INDEX_MAX).position
         return _events(page.lines), max(webhook.position, reached)
     return _events(page.lines), page.next.position
@@ -54,7 +56,9 @@ def _at(look: Look, webhook: Webhook, position: int, side: int) -> Event | None:
 
 
 def _events(lines: Sequence[Line]) -> list[Event]:
-    """Each with its number among those of its payment: whoever sees both sides is told of both."""
+    """Convert history entries to webhook events, numbering the sides of each payment. A viewer who
+    sees both sides gets two events.
+    """
     found: list[Event] = []
     for line in lines:
         position = line.place.position

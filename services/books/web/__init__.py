@@ -1,4 +1,6 @@
-"""The pages of the books: what a treasurer, a compliance officer and a supervisor look at. `add_pages` puts them on an application."""
+"""Web interface of the books service, for treasurers, compliance officers and supervisors.
+`add_pages` adds it to an aiohttp application.
+"""
 
 from tallystick.services.books.web.login_methods import SignIn, TokenSignIn
 from tallystick.services.books.web.oidc_login import IssuerSignIn

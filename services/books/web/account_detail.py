@@ -1,4 +1,4 @@
-"""Two pages of an account: its history, and its statement for a day, a month or a year."""
+"""Account history and statement pages. A statement covers a day, a month or a year."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -27,14 +27,14 @@ ROWS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """What the page of a statement shows: the totals of each asset, and one page of entries."""
+    """Data for the statement page: the totals per asset and one page of entries."""
 
     holder: Party
     period: Period
     totals: tuple[Totals, ...]
     page: Page[Line]
     turnovers: Mapping[str, Turnover]
-    """By asset code."""
+    """Turnover by asset code."""
 
     @property
     def has_holds(self) -> bool:
@@ -47,12 +47,12 @@ class Statement:
 
     @property
     def is_over(self) -> bool:
-        """Whether no more blocks can fall into the period."""
+        """Whether the period has ended, so that no new block can fall within it."""
         return self.page.as_of.time_ms >= self.period.end_ms
 
 
 async def history(visit: Visit) -> web.StreamResponse:
-    """All entries of an account, with filters, newest first."""
+    """Render an account's history with the requested filters, newest first."""
     account = parse_account(visit.request.match_info["account"])
     genesis = visit.pages.books.genesis
     assets = await visit.ask(queries.asset_codes)
@@ -71,12 +71,12 @@ async def history(visit: Visit) -> web.StreamResponse:
 
 
 async def statement_file(visit: Visit) -> web.StreamResponse:
-    """The same as a file of any length, as the interface gives it."""
+    """Send the full statement as a download, using the same export as the API."""
     return await send_statement(visit.request, visit.viewer, for_people=True)
 
 
 async def statement(visit: Visit) -> web.StreamResponse:
-    """A day's, month's or year's statement in ledger order; yesterday's unless the address names another."""
+    """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
     account = parse_account(visit.request.match_info["account"])
     zone = visit.pages.zone
     today = zone.day_of(visit.now_ms).date
@@ -105,7 +105,7 @@ async def statement(visit: Visit) -> web.StreamResponse:
 def statement_of(
     look: Look, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
 ) -> Statement:
-    """The statement of a period such as `2026-12-22`, `2026-12` or `2026`."""
+    """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
     period = period_of(look, text, zone.info)
     wanted = replace(
         filters.wanted,
@@ -125,12 +125,12 @@ def statement_of(
 
 
 def neighbour(text: str, way: int) -> str:
-    """The period of the same length before (-1) or after (1) a period."""
+    """Return the previous (`way` = -1) or next (`way` = 1) period of the same length."""
     begin, end = days_of(text)
     near = end if way > 0 else begin - timedelta(days=1)
     return _spelled(near, len(text))
 
 
 def _spelled(day: date, length: int) -> str:
-    """`2026`, `2026-12` or `2026-12-22`, as long as asked for."""
+    """Format `day` as `2026`, `2026-12` or `2026-12-22`, depending on `length`."""
     return day.isoformat()[:length]

@@ -1,4 +1,8 @@
-"""All accounts with what they hold, and above them what each bank holds in all: on any day, of any bank, those with the most first."""
+"""Accounts page: each bank's total balances, followed by a list of accounts.
+
+The list can be shown for any day and filtered by bank. With an asset filter, the highest balances
+come first.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -27,7 +31,7 @@ ROWS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """The whole page, from one state of the books."""
+    """Data for the accounts page, read from one database snapshot."""
 
     codes: Sequence[str]
     positions: tuple[Position, ...]
@@ -35,7 +39,7 @@ class Accounts:
 
 
 async def listed(visit: Visit) -> web.StreamResponse:
-    """A page of accounts on a day, with the filters of the address."""
+    """Render one page of accounts for the selected day and filters."""
     day, (wanted, fields, fault) = visit.day, wanted_accounts(visit)
     newest, found = await visit.ask_of(day, accounts, wanted)
     return visit.page(
@@ -51,7 +55,9 @@ async def listed(visit: Visit) -> web.StreamResponse:
 
 
 def accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> Accounts:
-    """The page. An asset that did not exist on that day leaves no account."""
+    """Load the data for the accounts page. Filtering by an asset that did not exist on that day
+    matches no accounts.
+    """
     codes = asset_codes(look)
     exists = wanted.asset is None or wanted.asset in codes
     return Accounts(
@@ -62,14 +68,16 @@ def accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> Accounts:
 
 
 def wanted_accounts(visit: Visit) -> tuple[WantedAccounts, dict[str, str], str]:
-    """What the address asks for, its fields as they stand in the form, and what is wrong with them."""
+    """Parse the account filters. Return the query, the form's field values and an error message
+    (empty if the filters are valid).
+    """
     fields = {name: visit.field(name) for name in ("bank", "asset", "least")}
     fields["asset"] = asset = fields["asset"].upper()
     genesis = visit.pages.books.genesis
     banks = {str(bank.id): int(bank.id) for bank in genesis.participants}
     least_minor, fault, after = 1, "", visit.field("after")
     if fields["least"] and not asset:
-        fault = "Choose an asset, too: amounts of different ones cannot be compared."
+        fault = "Select an asset to filter by minimum balance."
     elif fields["least"]:
         exponents = {each.code: each.exponent for each in genesis.assets}
         decimals = exponents.get(asset, decimals_of(asset))

@@ -1,7 +1,7 @@
-"""Amounts as people type them: `1,250.75`, `1.250,75`, `41,10 EUR`, `1'999.–`. What may mean two amounts is asked back where money leaves, and found
-as both where somebody searches.
+"""Parses amounts that users type, such as `1,250.75`, `1.250,75`, `41,10 EUR` or `1'999.–`.
 
-The rules are those of payment files (`wallet.tabular.amount_parser`).
+An ambiguous amount is an error in a payment form; in a search, both interpretations match. The
+rules are the same as for payment files (`plain_amount`).
 """
 
 import re
@@ -15,9 +15,11 @@ from tallystick.wallet.tabular.amount_parser import DecimalSign, plain_amount
 
 _SIGNS: Final = "+-\N{MINUS SIGN} "
 _DASH: Final = re.compile(r"([.,])[-\N{EN DASH}\N{EM DASH}]{1,2}(?!\d)")
-"""`.–` in the place of cents, as Swiss bills have it."""
+"""Matches `.–` in place of the cents, as on Swiss invoices."""
 _UNDECIDED: Final = re.compile(r"\D*([1-9]\d{0,2})[.,](\d{3})\D*")
-"""What stands before the last three digits may be a sign for thousands or for decimals."""
+"""Matches an amount whose separator before the last three digits could mark thousands or
+decimals.
+"""
 _SEPARATORS: Final = str.maketrans(
     {
         "\N{ARABIC DECIMAL SEPARATOR}": ".",
@@ -30,7 +32,9 @@ _ONCE: Final = "typed"
 
 
 def amounts_meant(text: str, asset: str, decimals: int) -> tuple[int, ...]:
-    """Return each amount of an asset that a text may mean, in minor units, ascending; none if it is no amount, or names another currency."""
+    """Return every amount that `text` could mean, in minor units and ascending order. The result is
+    empty if the text is not an amount or names another currency.
+    """
     bare = _DASH.sub("", _in_ascii(text).strip().lstrip(_SIGNS).upper())
     found = set()
     for mark in (".", ","):
@@ -43,13 +47,13 @@ def amounts_meant(text: str, asset: str, decimals: int) -> tuple[int, ...]:
 
 
 def _in_ascii(text: str) -> str:
-    """Return the text with the digits and separators of Japanese, Arabic and other keyboards as the usual ones."""
+    """Convert Japanese, Arabic and other non-ASCII digits and separators to ASCII."""
     digits = (str(decimal(each)) if each.isdecimal() else each for each in text)
     return "".join(digits).translate(_SEPARATORS)
 
 
 def _minor(plain: str, decimals: int) -> int:
-    """Minor units of `1250.750`: zeros at either end change nothing."""
+    """Convert a decimal such as `1250.750` to minor units, ignoring leading and trailing zeros."""
     whole, point, fraction = plain.partition(".")
     fraction = fraction[:decimals] + fraction[decimals:].rstrip("0")
     return parse_amount(
@@ -58,16 +62,22 @@ def _minor(plain: str, decimals: int) -> int:
 
 
 def amount_typed(text: str, asset: str, decimals: int) -> str:
-    """Return the one amount that somebody means to pay, as `1250.75`. `Refused(BAD_FIELD)` if it may be two, or none."""
+    """Normalize a typed payment amount to the format `1250.75`. Raise `Refused(BAD_FIELD)` if it is
+    invalid or ambiguous.
+    """
     meant = [format_amount(minor, decimals) for minor in amounts_meant(text, asset, decimals)]
     if not meant or text.strip().startswith(tuple(_SIGNS)):
         sentence = (
-            f"{text!r} is not an amount of {asset} such as {format_amount(125_075, decimals)}."
+            f"{text!r} is not a valid {asset} amount. Enter an amount such as "
+            f"{format_amount(125_075, decimals)}."
         )
         raise Refused(RejectReason.BAD_FIELD, sentence)
     undecided = _UNDECIDED.fullmatch(_in_ascii(text)) if decimals else None
     if undecided is not None:
         whole, fraction = undecided.groups()
-        sentence = f"{text!r} may mean {whole}{fraction} or {whole}.{fraction}: write all decimals, such as {meant[-1]}."
+        sentence = (
+            f"{text!r} could mean {whole}{fraction} or {whole}.{fraction}. Enter all decimal "
+            f"places, such as {meant[-1]}."
+        )
         raise Refused(RejectReason.BAD_FIELD, sentence)
     return meant[-1]

@@ -1,4 +1,6 @@
-"""The payments that a rule stopped on one day, oldest first: which of them an address asks for, and one page of these."""
+"""The compliance page's list of payments that an AML rule blocked on a given day, with filters and
+paging.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -17,50 +19,54 @@ from tallystick.services.books.web.formatting import Day
 
 ROWS: Final = 100
 REASONS: Final = {
-    RejectReason.CAP_PER_PAYMENT: "One payment",
+    RejectReason.CAP_PER_PAYMENT: "Per payment",
     RejectReason.ROLLING_TOTAL: "24 hours",
     RejectReason.MISSING_RULE: "No limit set",
 }
-"""What can be chosen as the rule: each of `seeing.RULED`, with a name that fits on a phone."""
+"""Options of the rule filter: each reason in `RULED`, with a label short enough for a phone."""
 _NAMES: Final = ("reason", "bank", "after", "day", "before", "held_after", "ended_after")
-"""What may stand in the address of the compliance page."""
+"""Query parameters that the compliance page accepts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Narrowed:
-    """The filters of the list, and where its page begins. A field that is None leaves nothing out."""
+    """Filters and cursor for the list of blocked payments. A field that is None does not filter."""
 
     reason: RejectReason | None = None
     bank: int | None = None
-    """The payer's."""
+    """The payer's bank."""
     after: Place | None = None
 
     @property
     def fields(self) -> dict[str, str]:
-        """The filters that are set, as they stand in an address."""
+        """The active filters as query parameters."""
         reason = {} if self.reason is None else {"reason": self.reason.code}
         return reason | ({} if self.bank is None else {"bank": str(self.bank)})
 
     def address(self, day: Day, after: Place | None = None) -> str:
-        """Return the address of this list on a day, from its beginning or from behind a place."""
+        """Return the URL of this list for `day`, starting at the beginning or after the position
+        `after`.
+        """
         fields = {"day": day.date.isoformat()} | self.fields
         return f"/compliance?{urlencode(fields | ({'after': str(after)} if after else {}))}#ruled"
 
 
 def narrowed_by(query: Mapping[str, str], genesis: Genesis) -> tuple[Narrowed, list[str]]:
-    """Return the filters of an address, and a sentence for each that cannot be read and is left out."""
+    """Parse the blocked payment filters. Return them with an error message for each invalid filter,
+    which is ignored.
+    """
     faults = [
-        f"There is no filter {name!r} here, only reason, bank."
+        f"Unknown filter {name!r}. Available filters: reason, bank."
         for name in dict.fromkeys(query)
         if name not in _NAMES
     ]
     code, number, place = (query.get(name, "").strip() for name in ("reason", "bank", "after"))
     reason = {each.code: each for each in REASONS}.get(code.upper())
     if code and reason is None:
-        faults.append(f"No rule gives the reason {code!r}.")
+        faults.append(f"Unknown rule reason {code!r}.")
     bank = {str(each.id): int(each.id) for each in genesis.participants}.get(number)
     if number and bank is None:
-        faults.append(f"There is no bank {number!r}.")
+        faults.append(f"Unknown bank {number!r}.")
     try:
         after = place_from(place) if place else None
     except Refused as refused:
@@ -69,7 +75,11 @@ def narrowed_by(query: Mapping[str, str], genesis: Genesis) -> tuple[Narrowed, l
 
 
 def stopped_on(look: Look, viewer: Viewer, day: Day, narrowed: Narrowed) -> Page[KnownPayment]:
-    """Return one page of what the viewer may know of. It ends where the search for one of the reasons has ended, so the next page misses nothing."""
+    """Return one page of the day's blocked payments that the viewer may see, oldest first.
+
+    Each reason is queried separately. The page ends where the first of those queries stopped, so
+    that the next page skips nothing.
+    """
     wanted = Wanted(
         after=narrowed.after,
         newest_first=False,

@@ -1,6 +1,8 @@
-"""What pages need that have a browser's wallet sign something (EIP-712): the form that came back, and the signature in it.
+"""Helpers for pages that sign with a browser wallet (EIP-712): form validation and signature
+handling.
 
-The key never leaves the wallet, and the wallet shows the fields that are signed. Not here: what is signed (`payment_form`, `hold_review`).
+The key never leaves the wallet, which displays the fields being signed. `payment_form` and
+`hold_review` build the transactions.
 """
 
 import re
@@ -28,49 +30,60 @@ T = TypeVar("T", Transfer, Decide)
 
 _SIGNATURE: Final = re.compile("0x[0-9a-fA-F]{130}")
 _TOO_LONG: Final = (
-    "The token that you signed in with is too long for a browser to keep, and payments leave under it. Its issuer can leave out what these"
-    " pages do not need, such as the names of your groups."
+    "Your sign-in token is too long for a browser to store, and it is required to submit "
+    "payments. Ask your identity provider's administrator to omit unneeded claims, such as "
+    "group names."
 )
 
 
 async def form_said(visit: Visit) -> dict[str, str]:
-    """The fields of a form that is ours, from somebody who may sign."""
+    """Return the submitted form's fields. Raise `Refused` if the user may not submit transactions
+    or the CSRF token is invalid.
+    """
     found = await visit.request.post()
     said = {name: value for name, value in found.items() if isinstance(value, str)}
     if visit.identity.too_long:
         raise Refused(RejectReason.FORBIDDEN, _TOO_LONG)
     if not visit.identity.token:
-        raise Refused(RejectReason.FORBIDDEN, "Paying needs a token with the scope submit.")
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "To make payments, sign in with a token that has the scope submit.",
+        )
     if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
         raise Refused(
-            RejectReason.FORBIDDEN, "This form was open for long, or did not come from this page."
+            RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
     return said
 
 
 def signed_by_wallet(said: dict[str, str], kind: type[T], digester: Digester) -> tuple[T, Signed]:
-    """Return the transaction of a form, and the same with the wallet's signature. Its key follows from the signature; whether it may do this
-    says the ledger. `Refused` for another kind."""
+    """Decode the form's transaction and return it both without and with the wallet's signature.
+
+    The public key is recovered from the signature; the ledger checks whether it is authorized.
+    Raise `Refused` if the transaction is not of type `kind`.
+    """
     signature = said.get("signature", "")
     if not _SIGNATURE.fullmatch(signature):
-        raise Refused(RejectReason.BAD_SIGNATURE, "The wallet gave no signature.")
+        raise Refused(RejectReason.BAD_SIGNATURE, "The wallet did not return a signature.")
     draft = decode(bytes.fromhex(said.get("transaction", "")))
     if not isinstance(draft, kind):
-        raise Refused(RejectReason.BAD_FIELD, "Something else is signed here.")
+        raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
     raw, digest = bytes.fromhex(signature[2:]), digester.digest(draft)
     parity = raw[64] - 27 if raw[64] >= 27 else raw[64]
     try:
         key = PublicKey.from_signature_and_message(
             raw[:64] + bytes([parity]), digest, hasher=None
         ).format()
-    except Exception:  # noqa: BLE001  # coincurve has no type of its own for them
-        raise Refused(RejectReason.BAD_SIGNATURE, "The signature is not one.") from None
+    except Exception:  # noqa: BLE001  # coincurve raises no specific exception type
+        raise Refused(RejectReason.BAD_SIGNATURE, "The signature is invalid.") from None
     witness = Witness(SUITE_SECP256K1_EIP712, key, low_s(raw[:64]))
     return draft, seal(replace(draft, witnesses=(witness,)), digester)
 
 
 def shown(value: Any) -> Any:
-    """Typed data as JSON that any language reads exactly: bytes as 0x-hex, large numbers as text."""
+    """Convert EIP-712 typed data to JSON-safe values: bytes become 0x-prefixed hex, and large
+    integers become strings.
+    """
     if isinstance(value, bytes):
         return f"0x{value.hex()}"
     if isinstance(value, dict):

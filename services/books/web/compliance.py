@@ -1,4 +1,7 @@
-"""A compliance officer's first screen: a list of work, oldest first, each line with what the rule saw as a sentence."""
+"""Compliance page: an officer's worklist of held payments, fraud alerts and blocked payments.
+
+Held and blocked payments are listed oldest first, each with a description of the rule's finding.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -25,42 +28,42 @@ from tallystick.services.books.web.fraud_alerts import Noticed, judges, noticed_
 from tallystick.services.books.web.request_context import Visit
 
 CASES: Final = 100
-"""Cases on one page of each list."""
+"""Page size of each list of cases."""
 NEAR: Final = 10
-"""Accounts in the list of those closest to their limit."""
+"""Number of accounts shown in the list of accounts near their limit."""
 
 
 class Cursors(NamedTuple):
-    """Where each list of the page starts. The fields are named as in the query string."""
+    """The paging cursor of each list on the page. Field names match the query parameters."""
 
     before: Place | None = None
-    """Fraud alerts: see `noticed_on`."""
+    """Cursor for fraud alerts; see `noticed_on`."""
     held_after: Place | None = None
     ended_after: Place | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Worklist:
-    """The whole screen, from one state of the books."""
+    """Data for the compliance page, read from one database snapshot."""
 
     waiting: CasePage
     decided: CasePage
-    """What waited and ended on this day."""
+    """Holds that ended on this day."""
     ruled: Page[KnownPayment]
-    """The first that a rule rejected on this day, whatever the filters say: the heading counts them."""
+    """The day's first page of blocked payments, ignoring the filters. The heading counts these."""
     listed: Page[KnownPayment]
-    """Those that the address asks for."""
+    """The blocked payments that match the filters."""
     reasons: tuple[Refusals, ...]
     near: tuple[Usage, ...]
     noticed: Noticed
     notices: Mapping[Place, Notice]
-    """Of the payments that wait."""
+    """Fraud scores of the held payments, by position."""
     scoring: Scoring | None
-    """How the fraud service goes; None on a day that is over."""
+    """Status of the fraud service; None for a past day."""
 
 
 async def worklist(visit: Visit) -> web.StreamResponse:
-    """The list of a day: today's, unless the address names another."""
+    """Render the compliance worklist for the selected day (today by default)."""
     day = visit.day
     texts = map(visit.field, Cursors._fields)
     cursors = Cursors(*(place_from(text) if text else None for text in texts))
@@ -86,7 +89,7 @@ async def worklist(visit: Visit) -> web.StreamResponse:
 def work_of(
     look: Look, viewer: Viewer, day: Day, now_ms: int, cursors: Cursors, narrowed: Narrowed
 ) -> Worklist:
-    """Return the work list of one day, as it stood when the day ended, or stands now."""
+    """Load a day's worklist as of the end of that day, or as of now for today."""
     ruled = stopped_on(look, viewer, day, Narrowed())
     held = waiting(look, viewer, CASES, cursors.held_after)
     first, last = height_at(look, day.from_ms - 1) + 1, look.as_of.height

@@ -1,4 +1,6 @@
-"""Lists of the pages as files for spreadsheets, with the same filters and the same day: payments, accounts, and changes of rules."""
+"""Spreadsheet downloads of the payment, account and rule change lists, with the same filters and
+day as the page.
+"""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
@@ -52,7 +54,7 @@ PAYMENTS: Final = (
     Column("reference", "Reference", 28),
     Column("id", "Id", 66),
     Column("height", "Block", 9),
-    Column("index", "Place in block", 13),
+    Column("index", "Index in block", 13),
     Column("payer_name", "From", 28),
     Column("payee_name", "To", 28),
 )
@@ -71,18 +73,18 @@ CHANGES: Final = (
     Column("tier", "Tier", 5),
     Column("account", "Account", 42),
     Column("before", "Before", 18),
-    Column("after", "Since then", 18),
+    Column("after", "After", 18),
     Column("from_height", "From block", 10),
     Column("signed_by", "Signed by", 22),
-    Column("keys", "With the keys", 68),
+    Column("keys", "Signing keys", 68),
     Column("id", "Id", 66),
     Column("height", "Block", 9),
-    Column("index", "Place in block", 13),
+    Column("index", "Index in block", 13),
 )
 
 
 async def payments_file(visit: Visit) -> web.StreamResponse:
-    """Every payment that fits the filters, the newest first."""
+    """Export all payments that match the filters, newest first."""
     query = {name: value for name, value in visit.request.query.items() if name not in _OURS}
     assets = await visit.ask(asset_codes)
     filters = filters_of(query, visit.pages.books.genesis, visit.pages.zone, assets)
@@ -92,14 +94,14 @@ async def payments_file(visit: Visit) -> web.StreamResponse:
 
 
 async def accounts_file(visit: Visit) -> web.StreamResponse:
-    """Every account that fits the filters, with a row for each asset that it holds."""
+    """Export all accounts that match the filters, with one row per account and asset."""
     day, (wanted, _, _) = visit.day, wanted_accounts(visit)
     rows = _accounts(visit, day, replace(wanted, limit=ACCOUNTS_MAX))
     return await _send(visit, f"accounts-{day.date}", Table("Accounts", ACCOUNTS, rows))
 
 
 async def changes_file(visit: Visit) -> web.StreamResponse:
-    """Every change of a limit, a tier, an asset or a role, the newest first."""
+    """Export the changes to limits, tiers, assets and roles, newest first."""
     day, wanted = visit.day, replace(wanted_changes(visit), limit=CHANGES_MAX)
     return await _send(visit, "changes", Table("Changes", CHANGES, _changes(visit, day, wanted)))
 

@@ -1,6 +1,8 @@
-"""Finds what was paid before under the id that a form is going to pay under, so that a reload, a second click or another tab pays nothing.
+"""Duplicate check for payment forms, so that a reload, a double click or a second tab does not pay
+twice.
 
-The ledger refuses a second payment under an id for about two days; the books remember it for ever. Not here: which id a form has.
+It looks for an earlier payment with the form's idempotency key. The ledger rejects a reused key for
+about two days; the books service remembers keys permanently. The forms derive the keys themselves.
 """
 
 from collections.abc import Iterable
@@ -20,35 +22,43 @@ from tallystick.services.books.visibility import Viewer
 TOOK_NO_ID: Final = frozenset(
     {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
 )
-"""Reasons of transactions that left their id to another one."""
+"""Rejection reasons for which a transaction does not consume its idempotency key."""
 
 BEFORE: Final = "before"
-"""In the address of a payment's page: whoever comes here had made this payment before, and has paid nothing now."""
+"""Query parameter that makes the payment page say that this payment was already made and was not
+paid again.
+"""
 
 
 def made_under(look: Look, viewer: Viewer, payer: AccountId, id_: PaymentId) -> KnownPayment | None:
-    """The payment that took this id of an account, whatever became of it; None if the id is free."""
+    """Return the payment that consumed the payer's idempotency key `id_`, whatever its outcome, or
+    None if the key is unused.
+    """
     try:
         found = payment(look, viewer, (payer, id_))
     except Refused as refused:
         if refused.reason is not RejectReason.NOT_FOUND:
             raise
         return None
-    return None if found.reason in TOOK_NO_ID else found  # anybody can have such bytes rejected
+    return None if found.reason in TOOK_NO_ID else found  # anyone can cause such a rejection
 
 
 def next_attempt(
     look: Look, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
 ) -> tuple[PaymentId, KnownPayment | None]:
-    """The first of these ids that no rejected payment has used up, and what has settled under it, or may yet."""
+    """Return the first of `ids` that no failed payment has consumed, and the settled or pending
+    payment that uses it, if any.
+    """
     for id_ in ids:
         found = made_under(look, viewer, payer, id_)
         if found is None or found.status not in (Status.REJECTED, Status.EXPIRED):
             return id_, found
-    raise Refused(RejectReason.BAD_FIELD, "Too many attempts were rejected: begin anew.")
+    raise Refused(RejectReason.BAD_FIELD, "Too many attempts were rejected. Start a new payment.")
 
 
 def page_of(place: Place, *, before: bool) -> str:
-    """The address of a payment's page, for whoever has just paid. `before`: this time he has paid nothing."""
+    """Return the URL of a payment's page for the user who just submitted it. Set `before` if the
+    submission was a duplicate.
+    """
     told = f"&{BEFORE}=yes" if before else ""
     return f"/payments/{place}?{MIN_HEIGHT}={place.height}{told}"

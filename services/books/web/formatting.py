@@ -1,7 +1,7 @@
-"""Writes amounts, times and accounts for people: pure functions, used as filters in the templates.
+"""Pure functions that format amounts, times and accounts consistently on all pages.
 
-Decided here: the one spelling of each on all pages. An amount has separators and all of its asset's decimals, a time stands in the
-network's own zone.
+Amounts have thousands separators and all of the asset's decimal places. Times are in the network's
+time zone.
 """
 
 import re
@@ -17,27 +17,29 @@ HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 _YEAR_MAX: Final = 9998
 _GERMAN: Final = re.compile(r"(\d{1,2})\.\s?(\d{1,2})\.\s?(\d{4})", re.ASCII)
-"""A day as much of Europe writes it."""
+"""Matches a date in the day.month.year format that is common in Europe."""
 
 
 def moved(minor: int, exponent: int) -> str:
-    """The same with a plus sign in front of what came in."""
+    """Format a balance change, with a plus sign if it is positive."""
     return f"{'+' if minor > 0 else ''}{money(minor, exponent)}"
 
 
 def count(number: int) -> str:
-    """`48,210`."""
+    """Format an integer with thousands separators, as in `48,210`."""
     return f"{number:,}"
 
 
 def short(account: bytes) -> str:
-    """The two ends of an account's or payment's id, which tell it from its neighbours."""
+    """Abbreviate an account or payment id to its first six and last four hex digits."""
     text = account.hex()
     return f"{text[:6]}…{text[-4:]}"
 
 
 def lasted(ms: int) -> str:
-    """How long, in the two largest units that count: `0.4 s`, `3 min 20 s`, `2 h 5 min`, `3 days`."""
+    """Format a duration using at most its two largest units: `0.4 s`, `3 min 20 s`, `2 h 5 min`,
+    `3 days`.
+    """
     if ms < 10_000:
         return f"{max(0, ms) / 1000:.1f} s"
     seconds = ms // 1000
@@ -53,7 +55,9 @@ def lasted(ms: int) -> str:
 
 
 def percent(part: int, whole: int) -> str:
-    """`12.5 %`; nothing where there is no whole."""
+    """Format `part` as a percentage of `whole`, as in `12.5 %`. Return "" if `whole` is not
+    positive.
+    """
     if whole <= 0:
         return ""
     tenths = (1000 * part + whole // 2) // whole
@@ -61,35 +65,37 @@ def percent(part: int, whole: int) -> str:
 
 
 def share(part: int, whole: int) -> str:
-    """A part of a whole as a number from 0 to 1, for a meter."""
+    """Format `part / whole` as a value from 0 to 1 for a `<meter>` element."""
     return f"{min(part, whole) / whole:.3f}" if whole > 0 else "1"
 
 
 def period_name(text: str) -> str:
-    """`December 2026` of `2026-12`; a year as it is."""
+    """Format a month such as `2026-12` as `December 2026`. Return a year unchanged."""
     return f"{date.fromisoformat(text + '-01'):%B %Y}" if len(text) == 7 else text
 
 
 KINDS: Final[Mapping[int, str]] = {
     1: "Account opened",
-    2: "New money issued",
+    2: "Issuance",
     3: "Payment",
-    4: "Members changed",
-    5: "Spare member took its place",
-    6: "New keys for an account",
-    7: "New level for the network",
-    8: "New limits or roles",
+    4: "Validator set changed",
+    5: "Spare validator activated",
+    6: "Account keys replaced",
+    7: "Protocol upgrade",
+    8: "Limits or roles changed",
     9: "Payment",
-    10: "Decision about a payment",
-    11: "Word of a service about a payment",
-    12: "Who decides for a bank",
+    10: "Review decision",
+    11: "Attestation",
+    12: "Reviewers appointed",
 }
-"""What a transaction of each kind did."""
+"""Display name of each transaction type."""
 
 
 @dataclass(frozen=True, slots=True)
 class Day:
-    """One day of the network's zone: block times from `from_ms` up to, not including, `to_ms`."""
+    """A calendar day in the network's time zone, from `from_ms` (inclusive) to `to_ms`
+    (exclusive).
+    """
 
     date: date
     from_ms: int
@@ -97,12 +103,14 @@ class Day:
 
     @property
     def before(self) -> str:
-        """The day before, as addresses have it."""
+        """The previous day in ISO format, for use in URLs."""
         return (self.date - timedelta(days=1)).isoformat()
 
 
 def hours_of(times_ms: Iterable[int], day: Day) -> tuple[int, int]:
-    """The whole hours of a day in which something happened, from the first to the last; the whole day if nothing did."""
+    """Return the range of whole hours within `day` that covers `times_ms`, or the whole day if none
+    of them fall on it.
+    """
     times = [each for each in times_ms if day.from_ms <= each < day.to_ms]
     if not times:
         return day.from_ms, day.to_ms
@@ -113,26 +121,28 @@ def hours_of(times_ms: Iterable[int], day: Day) -> tuple[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """The network's time zone, in which a day begins at midnight."""
+    """The network's time zone, which determines when each day starts."""
 
     info: ZoneInfo
 
     def at(self, ms: int) -> datetime:
-        """A block's time as people there read it."""
+        """Convert a block time to a local datetime."""
         return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=ms)).astimezone(self.info)
 
     def day(self, date_: date) -> Day:
-        """The day of a date; it has 23 or 25 hours where clocks change."""
+        """Return the `Day` for a date. It has 23 or 25 hours when daylight saving time starts or
+        ends.
+        """
         first = datetime.combine(date_, time(), self.info)
         after = datetime.combine(date_ + timedelta(days=1), time(), self.info)
         return Day(date_, _ms(first), _ms(after))
 
     def day_of(self, ms: int) -> Day:
-        """The day in which a time lies."""
+        """Return the day that contains the time `ms`."""
         return self.day(self.at(ms).date())
 
     def day_from(self, text: str) -> Day | None:
-        """The day that somebody typed or chose as `2026-12-23` or `23.12.2026`; None if it is no date."""
+        """Parse a date in the format `2026-12-23` or `23.12.2026`. Return None if it is invalid."""
         text = text.strip()
         german = _GERMAN.fullmatch(text)
         try:
@@ -146,22 +156,24 @@ class Zone:
         return self.day(found) if 1970 < found.year <= _YEAR_MAX else None
 
     def clock(self, ms: int) -> str:
-        """`14:03:22`."""
+        """Format a time of day, as in `14:03:22`."""
         return self.at(ms).strftime("%H:%M:%S")
 
     def when(self, ms: int) -> str:
-        """`23 Dec 2026, 14:03:22`."""
+        """Format a date and time, as in `23 Dec 2026, 14:03:22`."""
         moment = self.at(ms)
         return f"{moment.day} {moment:%b %Y, %H:%M:%S}"
 
     def name(self, ms: int) -> str:
-        """`Europe/Zurich (CET)`, as at that time of the year; `UTC` once where both are the same."""
+        """Return the zone's name and its abbreviation at time `ms`, as in `Europe/Zurich (CET)`.
+        Omit the abbreviation if it equals the name.
+        """
         short_ = self.at(ms).tzname() or ""
         return self.info.key if short_ in {"", self.info.key} else f"{self.info.key} ({short_})"
 
 
 def on_day(date_: date) -> str:
-    """`Wednesday, 23 December 2026`."""
+    """Format a date in full, as in `Wednesday, 23 December 2026`."""
     return f"{date_:%A}, {date_.day} {date_:%B %Y}"
 
 

@@ -1,4 +1,6 @@
-"""What a fraud model has noticed, as a part of the list of work; and the form by which a person says whether it was fraud."""
+"""The fraud alerts section of the compliance page, and the form that records an alert's
+disposition.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -22,34 +24,36 @@ from tallystick.services.books.web.sessions import FORM
 OPEN_MAX: Final = 100
 JUDGED_MAX: Final = 50
 IS_FRAUD: Final[Mapping[str, bool]] = {"yes": True, "no": False}
-"""What the field `fraud` of a form may say."""
+"""Valid values of the form field `fraud`."""
 
 Payers = tuple[tuple[Notice, ...], ...]
-"""For each payer his notices, the oldest first; the payer with the highest score comes first."""
+"""Alerts grouped by payer, oldest first within each group. The payer with the highest score comes
+first.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Noticed:
-    """The notices on one day's list."""
+    """The fraud alerts on one day's worklist."""
 
     open: Payers
-    """Without a verdict when the day ended, of earlier days too."""
+    """Alerts without a disposition at the end of the day, including those from earlier days."""
     earlier: Place | None
-    """From where more of them are to be looked for."""
+    """Cursor for older open alerts."""
     has_more: bool
-    """Whether more are known to be open."""
+    """Whether more open alerts are known to exist."""
     judged: Payers
-    """The day's other notices, and those that were judged on it."""
+    """Reviewed alerts that were raised on this day or reviewed on it."""
     has_more_judged: bool
 
     @property
     def count(self) -> int:
-        """How many open ones are shown."""
+        """The number of open alerts shown."""
         return sum(map(len, self.open))
 
 
 def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None) -> Noticed:
-    """Return the notices of a day's list. `before`: only the open ones in front of this place."""
+    """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
     then = WantedNotices(judged_before_ms=day.to_ms)
     open_ = notices(look, viewer, replace(then, judged=False, before=before, limit=OPEN_MAX))
     done = notices(look, viewer, replace(then, judged=True, from_ms=day.from_ms, limit=JUDGED_MAX))
@@ -65,26 +69,26 @@ def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None
 
 
 def judges(visit: Visit) -> bool:
-    """Return whether the visitor may give verdicts."""
+    """Return whether the user may record fraud dispositions."""
     return may_judge(visit.viewer, compliance=visit.identity.compliance)
 
 
 async def judge(visit: Visit) -> web.StreamResponse:
-    """Keep the verdict of a form, and lead back to the page that it stood on."""
+    """Save the submitted fraud disposition and redirect back to the form's page."""
     place = place_from(visit.request.match_info["place"])
     found = await visit.request.post()
     said = {name: value for name, value in found.items() if isinstance(value, str)}
     if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
-        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this page.")
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if said.get("fraud") not in IS_FRAUD:
-        raise Refused(RejectReason.BAD_FIELD, "Say whether it was fraud.")
+        raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
     await keep_verdict(visit, place, is_fraud=IS_FRAUD[said["fraud"]])
     back = inside(said.get("back", f"/payments/{place}"))
     return web.Response(status=303, headers={hdrs.LOCATION: f"{back}#noticed"})
 
 
 async def keep_verdict(visit: Visit, place: Place, *, is_fraud: bool) -> None:
-    """Keep the visitor's verdict on the payment at a place; see `give_verdict`."""
+    """Save the user's fraud disposition for the payment at `place`; see `give_verdict`."""
     books, compliance = visit.pages.books, visit.identity.compliance
     await give_verdict(
         books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance
@@ -95,5 +99,5 @@ def _by_payer(found: Iterable[Notice]) -> Payers:
     payers: dict[bytes, list[Notice]] = {}
     for each in sorted(found, key=lambda each: each.payment.place):
         payers.setdefault(each.payment.payer.account, []).append(each)
-    ranked = sorted(payers.values(), key=lambda his: -max(each.score for each in his))
+    ranked = sorted(payers.values(), key=lambda group: -max(each.score for each in group))
     return tuple(map(tuple, ranked))

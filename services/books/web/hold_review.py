@@ -1,8 +1,9 @@
-"""An officer's case: a payment that waits, what the rules saw, what its payer usually does, and the decision, which the officer signs in his
-own browser's wallet.
+"""Review page for a held payment: the rule findings, the payer's usual activity and the decision
+form.
 
-Decided here: the two steps, and what is said of a decision that is under way. Not here: who may decide (the ledger says), the list of cases
-(`compliance`).
+A decision takes two steps: the reviewer checks it, then signs it with a browser wallet. This module
+also reports decisions whose outcome is unknown. The ledger enforces who may decide, and
+`compliance` lists the cases.
 """
 
 from secrets import token_bytes
@@ -51,7 +52,7 @@ log = structlog.get_logger("tallystick.books.pages")
 
 
 class _Known(NamedTuple):
-    """A case and what stands around it, from one state of the books."""
+    """A case and its fraud score, read from one database snapshot."""
 
     case: Case
     notice: Notice | None
@@ -59,12 +60,12 @@ class _Known(NamedTuple):
 
 
 async def shown_case(visit: Visit) -> web.StreamResponse:
-    """The case with this digest, and who may decide it."""
+    """Render the case for the digest in the URL, with the accounts that may decide it."""
     return await _case(visit)
 
 
 async def prepare(visit: Visit) -> web.StreamResponse:
-    """The decision as it will be signed, for the officer and for his wallet."""
+    """Build the unsigned decision and render the page on which the reviewer signs it."""
     said = await form_said(visit)
     known = await visit.ask(_known, _digest(visit))
     if not _can_sign(visit):
@@ -74,20 +75,23 @@ async def prepare(visit: Visit) -> web.StreamResponse:
     genesis = visit.pages.books.genesis
     ruling = VERDICTS.get(said.get("verdict", ""))
     if ruling is None:
-        raise Refused(RejectReason.BAD_FIELD, "Say what you decide.")
+        raise Refused(RejectReason.BAD_FIELD, "Choose a decision.")
     fraud = _fraud_said(visit, said, known)
     if ruling is Ruling.LET_GO and IS_FRAUD.get(fraud):
         return await _case(
-            visit, "You call it fraud and would let it go. Choose again.", 400, chosen
+            visit,
+            "You cannot release a payment that you marked as fraud. Change one of your choices.",
+            400,
+            chosen,
         )
     try:
         draft = hold_builder.decide(
             Terms.of(genesis),
             account=parse_account(chosen),
             payment=TxDigest(case.digest),
-            creditor=AccountId(present(payment.payee, "a payment without a payee").account),
-            asset=present(payment.asset, "a payment without an asset").code,
-            amount_minor=present(payment.asked_minor, "a payment without an amount"),
+            creditor=AccountId(present(payment.payee, "held payment has no payee").account),
+            asset=present(payment.asset, "held payment has no asset").code,
+            amount_minor=present(payment.asked_minor, "held payment has no amount"),
             ruling=ruling,
             id=PaymentId(token_bytes(32)),
             now_ms=visit.now_ms,
@@ -109,8 +113,11 @@ async def prepare(visit: Visit) -> web.StreamResponse:
 
 
 async def send(visit: Visit) -> web.StreamResponse:
-    """The signed decision leaves; then the case as it stands now. A decision may be sent again: it counts once. A verdict on fraud that comes
-    with it is kept unless the ledger rejects the decision."""
+    """Submit the signed decision, then show the updated case.
+
+    Resubmitting a decision is safe: it takes effect once. A fraud disposition in the same form is
+    saved unless the ledger rejects the decision.
+    """
     said = await form_said(visit)
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
@@ -119,7 +126,7 @@ async def send(visit: Visit) -> web.StreamResponse:
     except Refused as refused:
         return await _case(visit, refused.detail, 400)
     if draft.payment != _digest(visit):
-        return await _case(visit, "The decision is about another payment.", 400)
+        return await _case(visit, "The signed decision is for a different payment.", 400)
     known = await visit.ask(_known, _digest(visit)) if said.get("fraud") else None
     fraud = "" if known is None else _fraud_said(visit, said, known)
     status, fault, height = await _sent(visit, signed)
@@ -127,8 +134,11 @@ async def send(visit: Visit) -> web.StreamResponse:
         try:
             await keep_verdict(visit, known.case.payment.place, is_fraud=IS_FRAUD[fraud])
         except OperationalError as error:
-            log.warning("a verdict was not kept", error=str(error))
-            fault = f"{fault or 'Your decision counts.'} Your verdict on fraud may not have been kept: give it again."
+            log.warning("could not save the fraud disposition", error=str(error))
+            fault = (
+                f"{fault or 'Your decision was recorded.'} Your fraud disposition may not have "
+                "been saved. Enter it again."
+            )
     if fault:
         return await _case(visit, fault, status)
     page = f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}"
@@ -136,14 +146,16 @@ async def send(visit: Visit) -> web.StreamResponse:
 
 
 async def _sent(visit: Visit, signed: Signed) -> tuple[int, str, int]:
-    """Send a decision. Return the status of the page, what is wrong or not known (empty: it counts), and the height of its block."""
+    """Submit a decision. Return the HTTP status, an error message (empty on success) and the height
+    of the decision's block.
+    """
     try:
         outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
     except WalletError as error:
         return 202, f"{error.sentence} {_OPEN}", 0
-    except Exception:  # whatever it was, the bytes may have left
-        log.exception("a signed decision failed on its way")
-        return 202, f"A fault of the books, whose log has the cause. {_OPEN}", 0
+    except Exception:  # the decision may have been sent despite the error
+        log.exception("unexpected error while submitting a decision")
+        return 202, f"An internal error occurred; see the books service's log. {_OPEN}", 0
     if isinstance(outcome, Rejected):
         return _REJECTED, outcome.reason.sentence, 0
     if not isinstance(outcome, Settled):
@@ -152,23 +164,25 @@ async def _sent(visit: Visit, signed: Signed) -> tuple[int, str, int]:
 
 
 _REJECTED: Final = 409
-_OPEN: Final = "It is not known yet whether the decision counts: look again before you decide anew."
+_OPEN: Final = "Your decision is not confirmed yet. Reload this page before you decide again."
 
 
 def _fraud_said(visit: Visit, said: dict[str, str], known: _Known) -> str:
-    """Return what a form says of fraud, a key of `IS_FRAUD`; empty if nothing, or if there is no notice that the visitor may judge."""
+    """Return the form's fraud disposition as a key of `IS_FRAUD`. Return "" if there is none, the
+    payment has no fraud score, or the user may not record one.
+    """
     fraud = said.get("fraud", "")
     return fraud if fraud in IS_FRAUD and known.notice is not None and judges(visit) else ""
 
 
 async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = "") -> web.Response:
-    """Render the case, after waiting for the block that the query's `min_height` names."""
+    """Render the case page, after waiting for the block given by the `min_height` parameter."""
     digest = _digest(visit)
     known = await ask(visit.request, lambda look: _known(for_people(look), visit.viewer, digest))
     decides = known.case.ended is None and _can_sign(visit)
     is_refresh = "HX-Request" in visit.request.headers
     payer = known.case.payment.payer
-    bank = ParticipantId(present(payer.participant, "a held payment without a payer's bank"))
+    bank = ParticipantId(present(payer.participant, "held payment has no payer bank"))
     root = account_id(chain_of(genesis_hash(visit.pages.books.genesis)), bank, 0)
     signers: tuple[bytes, ...] = ()
     if visit.viewer.is_customer:
@@ -192,7 +206,7 @@ async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = 
 
 
 def _can_sign(visit: Visit) -> bool:
-    """Return whether the visitor can submit a decision. Supervisors only observe."""
+    """Return whether the user can submit a decision. Supervisors have read-only access."""
     can_submit = bool(visit.identity.token) and PAYING in visit.request.app
     return can_submit and not visit.viewer.everything
 

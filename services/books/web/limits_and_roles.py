@@ -1,4 +1,6 @@
-"""Which limits, roles and assets hold on a day, and who has changed any of them, from what to what, since when."""
+"""Rules page: the limits, roles and assets in force on a given day, and the history of changes to
+them.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -26,33 +28,35 @@ ROLLING: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class TierLimits:
-    """What accounts of one tier may pay of an asset, by rule. One that is missing of `CAP` and `ROLLING` lets nothing leave."""
+    """One tier's limits for one asset, by rule. If `CAP` or `ROLLING` is missing, all payments are
+    blocked.
+    """
 
     tier: int
     limits: Mapping[int, Limit]
 
     @property
     def from_height(self) -> int:
-        """The first block in which both hold as they are."""
+        """The first block in which all of these limits have their current values."""
         return max(each.from_height for each in self.limits.values())
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The whole page, from one state of the books."""
+    """Data for the rules page, read from one database snapshot."""
 
     codes: Sequence[str]
     limits: Mapping[str, Sequence[TierLimits]]
-    """By asset."""
+    """Limits by asset code."""
     numbers: Sequence[int]
-    """Of the AML rules that have any."""
+    """Numbers of the AML rules that have limits."""
     roles: Mapping[str, tuple[Party, int]]
-    """Role → its holder, and since which block."""
+    """For each role, its holder and the block since which they have held it."""
     changes: Page[SignedChange]
 
 
 async def in_force(visit: Visit) -> web.StreamResponse:
-    """The rules of a day, and every change up to its end."""
+    """Render the rules in force on the selected day, and the changes up to the end of that day."""
     day, wanted = visit.day, wanted_changes(visit)
     newest, rules = await visit.ask_of(day, rules_of, wanted)
     fields = {"asset": wanted.asset or "", "kind": "" if wanted.kind is None else wanted.kind.value}
@@ -60,7 +64,7 @@ async def in_force(visit: Visit) -> web.StreamResponse:
 
 
 def wanted_changes(visit: Visit) -> WantedChanges:
-    """The filters of the page's address; those that nothing can fit are left out."""
+    """Parse the change history filters from the query string. An unknown `kind` is ignored."""
     kind = visit.field("kind")
     before = visit.field("before")
     return WantedChanges(
@@ -71,7 +75,7 @@ def wanted_changes(visit: Visit) -> WantedChanges:
 
 
 def rules_of(look: Look, viewer: Viewer, wanted: WantedChanges) -> Rules:
-    """Return what holds after the block that is looked at, and one page of what led to it."""
+    """Load the rules in force as of the snapshot's block, and one page of the change history."""
     limits = limits_now(look)
     return Rules(
         codes=asset_codes(look),

@@ -1,6 +1,7 @@
-"""Reads the address of a list: its filters, and where the page goes on, as the `Wanted` that the books are asked for.
+"""Parses a list page's filters and cursor from the query string into a `Wanted`.
 
-Whatever somebody types or an old link holds is taken or explained; a filter that cannot be read is a sentence beside the others.
+Invalid input, whether typed or from an old link, never fails the page. The filter is ignored and an
+error message appears in the form.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,26 +25,26 @@ STATES: Final = {
 }
 _FILTERS: Final = ("state", "reason", "asset", "bank", "from", "to")
 _NO_FILTERS: Final = ("before", "after", "period", "day")
-"""What else may stand in the address of a list."""
+"""Accepted query parameters that are not filters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Filters:
-    """A list's filters as they stand in its form."""
+    """A list's parsed filters, with the values and errors to show in its form."""
 
     wanted: Wanted
     chosen: dict[str, str]
-    """Name → text, of those that are set."""
+    """The text of each filter that is set, by name."""
     faults: tuple[str, ...]
     assets: Sequence[str]
-    """Codes to choose from, those that were added since genesis as well."""
+    """Asset codes to offer, including assets added after genesis."""
 
     def text(self, name: str) -> str:
-        """Return the text of a filter, empty if it is not set."""
+        """Return the text of the filter `name`, or "" if it is not set."""
         return self.chosen.get(name, "")
 
     def address(self, path: str, place: Place | None, newest_first: bool = True) -> str:
-        """Return the address of the list's next page, which begins after `place`."""
+        """Return the URL of the list's next page, which starts after `place`."""
         way = "before" if newest_first else "after"
         fields = self.chosen | ({} if place is None else {way: str(place)})
         return f"{path}?{urlencode(fields)}" if fields else path
@@ -52,15 +53,15 @@ class Filters:
 def filters_of(
     query: Mapping[str, str], genesis: Genesis, zone: Zone, assets: Sequence[str]
 ) -> Filters:
-    """The filters of an address. `assets`: the codes that the network has now."""
+    """Parse the filters in a query string. `assets` lists the network's current asset codes."""
     chosen = {name: query.get(name, "").strip() for name in _FILTERS}
     chosen["to"] = (
         chosen["to"] or query.get("day", "").strip()
-    )  # a list as it was when that day ended
+    )  # `day` shows the list as of the end of that day
     chosen = {name: text for name, text in chosen.items() if text}
-    # Without a word about a misspelled filter, its list would show everything and look filtered.
+    # Report misspelled filters. Otherwise the list would look filtered but show everything.
     faults = [
-        f"There is no filter {name!r} here, only {', '.join(_FILTERS)}."
+        f"Unknown filter {name!r}. Available filters: {', '.join(_FILTERS)}."
         for name in dict.fromkeys(query)
         if name not in _FILTERS + _NO_FILTERS
     ]
@@ -72,7 +73,7 @@ def filters_of(
         else:
             wanted = found
             if name in ("from", "to") and (day := zone.day_from(text)):
-                chosen[name] = day.date.isoformat()  # a date field shows no other spelling
+                chosen[name] = day.date.isoformat()  # date inputs accept only ISO format
     for name in ("before", "after"):
         if text := query.get(name, "").strip():
             try:
@@ -91,30 +92,30 @@ def filters_of(
 def _with(
     wanted: Wanted, name: str, text: str, genesis: Genesis, zone: Zone, assets: Sequence[str]
 ) -> Wanted | str:
-    """`wanted` with one more filter, or why it cannot be read."""
+    """Return `wanted` with one filter added, or an error message if the value is invalid."""
     match name:
         case "state" if text == "issued":
             return replace(wanted, issues=True, status=Status.SETTLED)
         case "state":
             status = STATES.get(text)
-            return replace(wanted, status=status) if status else f"There is no state {text!r}."
+            return replace(wanted, status=status) if status else f"Unknown status {text!r}."
         case "reason":
             reason = BY_CODE.get(text.upper())
-            return replace(wanted, reason=reason) if reason else f"There is no reason {text!r}."
+            return replace(wanted, reason=reason) if reason else f"Unknown reason {text!r}."
         case "asset":
             if text.upper() in assets:
                 return replace(wanted, asset=text.upper())
-            return f"This network has no asset {text!r}."
+            return f"Unknown asset {text!r}."
         case "bank":
             banks = {str(bank.id): bank.id for bank in genesis.participants}
             return (
                 replace(wanted, other=int(banks[text]))
                 if text in banks
-                else f"There is no bank {text!r}."
+                else f"Unknown bank {text!r}."
             )
     day = zone.day_from(text)
     if day is None:
-        return f"{text!r} is not a date such as 2026-12-23."
+        return f"{text!r} is not a valid date. Use the format 2026-12-23."
     return (
         replace(wanted, from_ms=day.from_ms) if name == "from" else replace(wanted, to_ms=day.to_ms)
     )

@@ -1,4 +1,4 @@
-"""The sign-in page with its form, and signing out."""
+"""Handlers for the sign-in page, token sign-in and sign-out."""
 
 from typing import Final
 from urllib.parse import quote, urlencode
@@ -19,13 +19,15 @@ from tallystick.services.books.web.sessions import (
 from tallystick.wallet.tabular.text_encoding import secret_in
 
 FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX
-"""A token with all the blanks and line breaks that a mail may add to it."""
+"""Size limit of a form field. Allows for whitespace and line breaks that email adds to a token."""
 _FIELDS_MAX: Final = 8
-_STRANGE: Final = "This form was open for long, or did not come from this page. Send it again."
+_STRANGE: Final = "This form has expired or did not come from this site. Submit it again."
 
 
 async def sign_in_page(request: web.Request) -> web.Response:
-    """The form, or the first screen for whoever is signed in."""
+    """Render the sign-in form, or redirect to the requested page if the user is already signed
+    in.
+    """
     pages = request.app[SHARED]
     now_ms = pages.now_ms()
     next_ = inside(request.query.get("next", "/"))
@@ -35,7 +37,9 @@ async def sign_in_page(request: web.Request) -> web.Response:
 
 
 async def sign_in(request: web.Request) -> web.Response:
-    """Takes the form: a session and the page that was asked for, or the form again with what is wrong."""
+    """Handle the sign-in form. Start a session and redirect, or show the form again with an
+    error.
+    """
     pages = request.app[SHARED]
     fields = await _fields(request)
     next_ = inside(fields.get("next", "/"))
@@ -54,7 +58,9 @@ async def sign_in(request: web.Request) -> web.Response:
 def sign_in_form(
     request: web.Request, next_: str, fault: str = "", by_token_first: bool = False
 ) -> web.Response:
-    """The page with every way to sign in, and what was wrong. `by_token_first`: with the form for tokens open."""
+    """Render the sign-in page with all sign-in methods and an optional error. If `by_token_first`
+    is set, the token form is expanded.
+    """
     pages = request.app[SHARED]
     ways = () if pages.issuers is None else pages.issuers.names()
     return pages.rendering.page(
@@ -73,7 +79,9 @@ def sign_in_form(
 
 
 def begin_session(response: web.Response, pages: Pages, identity: Identity) -> int:
-    """Give the browser its session, which ends with what he signed in with. Returns how many characters it takes there."""
+    """Set the session cookie, which expires with the user's token. Return its length in
+    characters.
+    """
     lasts_s = max(1, (identity.ends_ms - pages.now_ms()) // 1000)
     text = pages.sessions.sealed(identity)
     set_session(response, text, lasts_s)
@@ -81,8 +89,12 @@ def begin_session(response: web.Response, pages: Pages, identity: Identity) -> i
 
 
 async def sign_out(request: web.Request) -> web.Response:
-    """Forgets the session, if the form is ours. Whoever came from an issuer is signed out there, too, by way of a page: a form may lead to no
-    other site."""
+    """End the session if the form's CSRF token is valid.
+
+    A user who signed in through an identity provider is also signed out there. That redirect uses
+    an intermediate page, because the content security policy forbids forms that lead to another
+    site.
+    """
     pages = request.app[SHARED]
     fields = await _fields(request)
     if not pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
@@ -98,7 +110,7 @@ async def sign_out(request: web.Request) -> web.Response:
 
 
 def _way_out(request: web.Request) -> str:
-    """Where his issuer signs somebody out; empty if he did not come from one."""
+    """Return the identity provider's sign-out URL, or "" if the user signed in with a token."""
     pages = request.app[SHARED]
     identity = pages.sessions.of(request, pages.now_ms())
     if pages.issuers is None or identity is None or not identity.issuer:
@@ -108,13 +120,15 @@ def _way_out(request: web.Request) -> str:
 
 
 def inside(path: str) -> str:
-    """A path of these pages, `/` for an address that leads elsewhere."""
+    """Return `path` if it is a safe local redirect target, otherwise `/`."""
     ours = path.startswith("/") and not path.startswith(("//", "/\\", "/sign-"))
     return path if ours and path.isprintable() and "\\" not in path else "/"
 
 
 async def _fields(request: web.Request) -> dict[str, str]:
-    """What a form says, each field within its bound; a file as the token in its first line."""
+    """Read the form's fields, limiting their size. An uploaded file yields the token on its first
+    line.
+    """
     if not request.content_type.startswith("multipart/"):
         form = await request.post()
         return {name: value for name, value in form.items() if isinstance(value, str)}

@@ -1,6 +1,7 @@
-"""How somebody proves who he is: a port, and the way that every network has, a token.
+"""The sign-in interface, and its implementation for access tokens, which every network supports.
 
-What an issuer hands over when somebody signs in there (`oidc_login`) is a token, too, and ends in the same identity.
+OpenID Connect sign-in (`oidc_login`) also yields an access token and produces the same kind of
+identity.
 """
 
 import json
@@ -16,38 +17,40 @@ from tallystick.services.books.web.sessions import Identity
 
 
 class SignIn(Protocol):
-    """Turns a credential into an identity."""
+    """Interface for verifying a credential and mapping it to an identity."""
 
     def identify(self, credential: str) -> Identity:
-        """Who it speaks for, or `Refused` with a sentence for the person who sent it."""
+        """Return the identity for `credential`. Raise `Refused` with a message for the user if it
+        is invalid.
+        """
         ...
 
     def trusts(self, identity: Identity) -> bool:
-        """Whether what vouched for him is still believed; asked at every page."""
+        """Return whether the key behind this identity is still trusted. Called on every page
+        request.
+        """
         ...
 
 
 class TokenSignIn:
-    """The tokens that nodes take, too."""
+    """Sign-in with the same access tokens that nodes accept."""
 
     def __init__(
         self,
         tokens: Tokens | None,
         viewer_of: Callable[[Principal], Viewer],
     ) -> None:
-        """`tokens` None: this server takes none, so nobody can sign in."""
+        """If `tokens` is None, this server accepts no tokens and every sign-in fails."""
         self._tokens, self._viewer_of = tokens, viewer_of
 
     def identify(self, credential: str) -> Identity:
         token = "".join(
             credential.replace("\ufeff", "").split()
-        )  # a mail's line breaks, an editor's mark
+        )  # strip line breaks added by email, and a byte order mark
         if token[:6].lower() == "bearer":
             token = token[6:]
         if not token or self._tokens is None:
-            raise Refused(
-                RejectReason.UNAUTHENTICATED, "Paste a token, or choose the file that holds it."
-            )
+            raise Refused(RejectReason.UNAUTHENTICATED, "Paste a token or choose a token file.")
         principal = self._tokens.principal(token)
         return identity_of(token, principal, self._viewer_of)
 
@@ -59,7 +62,7 @@ class TokenSignIn:
 def identity_of(
     token: str, principal: Principal, viewer_of: Callable[[Principal], Viewer]
 ) -> Identity:
-    """Return the identity that a verified token gives: it ends with the token."""
+    """Build the identity for a verified token. It expires when the token does."""
     return Identity(
         principal.name.partition(":")[2],
         viewer_of(principal),
@@ -74,7 +77,7 @@ def identity_of(
 
 
 def _header_of(token: str) -> dict[str, object]:
-    """Of a token whose signature and form have been checked."""
+    """Decode the JWT header of a token that has already been verified."""
     part = token.partition(".")[0]
     found: dict[str, object] = json.loads(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
     return found

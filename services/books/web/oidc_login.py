@@ -1,8 +1,15 @@
-"""People sign in with their bank's own issuer: OpenID Connect's authorization code with PKCE (RFC 7636), state and nonce.
+"""Sign-in through a bank's identity provider, using the OpenID Connect authorization code flow with
+PKCE (RFC 7636), state and nonce.
 
-Decided here: what must hold before somebody is signed in. The answer belongs to a sign-in that this browser began, the id token is the
-issuer's and for us, a second factor was used, and the access token is one that nodes would take: what he may see follows from it. Not here:
-the pages and cookies (`login`), how keys are found (`server.auth.oidc_discovery`).
+A user is signed in only if all of these conditions hold:
+
+- The response belongs to a sign-in that this browser started.
+- The ID token was issued by the provider for this client.
+- The user authenticated with a second factor.
+- The nodes would accept the access token. That token determines what the user may see.
+
+Routes and cookies are handled in `login` and `oidc_routes`. Key discovery is shared with the node
+API.
 """
 
 import asyncio
@@ -29,9 +36,9 @@ from tallystick.services.books.web.sessions import Identity
 from tallystick.wallet.tabular.text_encoding import secret_in
 
 WAY_MS: Final = 15 * 60_000
-"""How long somebody may take at his issuer: to find his telephone, and a forgotten password."""
+"""Time allowed for signing in at the provider. Long enough to find a phone or reset a password."""
 EXCHANGES_MAX: Final = 16
-"""Codes that are exchanged at once; more wait."""
+"""Maximum number of concurrent authorization code exchanges. Further exchanges wait."""
 SECRET_BYTES_MAX: Final = 16 * 1024
 
 log = structlog.get_logger("tallystick.books.pages")
@@ -39,7 +46,7 @@ log = structlog.get_logger("tallystick.books.pages")
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """A sign-in under way, sealed into its browser's cookie."""
+    """State of a sign-in in progress, stored in an encrypted cookie."""
 
     issuer: str
     state: str
@@ -47,22 +54,22 @@ class Way:
     verifier: str
     next: str
     back: str
-    """Where the issuer sends the browser: our own address as the browser knows it."""
+    """The redirect URI: this server's callback URL as the browser sees it."""
     ends_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """Somebody who is signed in."""
+    """The result of a successful OpenID Connect sign-in."""
 
     identity: Identity
     id_token: str
-    """By which his issuer knows whom to sign out."""
+    """Tells the provider which user to sign out (`id_token_hint`)."""
     next: str
 
 
 class IssuerSignIn:
-    """The issuers whose people may sign in, as the list has them now."""
+    """OpenID Connect client for the currently configured identity providers."""
 
     def __init__(
         self,
@@ -76,21 +83,21 @@ class IssuerSignIn:
         self._exchanges = asyncio.Semaphore(EXCHANGES_MAX)
 
     def names(self) -> list[str]:
-        """Return the names of the issuers that people may choose from."""
+        """Return the names of the identity providers that offer interactive sign-in."""
         return [known.name for known in self._issuers.values() if known.entry.people is not None]
 
     async def begin(self, name: str, back: str, next_: str) -> tuple[str, Way]:
-        """Return the issuer's sign-in page and what the browser must bring back. `Refused` if there is none now."""
+        """Return the provider's authorization URL and the state to store in the browser. Raise
+        `Refused` if the provider is unknown or unavailable.
+        """
         known, people = self._named(name)
         if known.offer is None:
-            await known.look_again()  # which all who come now share
+            await known.look_again()  # concurrent requests share this refresh
         offer = known.offer
-        if (
-            offer is None
-        ):  # or it has not answered in full yet: nobody is led to where he might wait
+        if offer is None:  # discovery is incomplete; do not redirect to a provider that may hang
             raise _silent(name)
         if not offer.sign_in:
-            raise Refused(RejectReason.NOT_FOUND, f"{name} has no sign-in for people.")
+            raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
         ends_ms = self._now_ms() + WAY_MS
         way = Way(known.entry.url, state, nonce, verifier, next_, back, ends_ms)
@@ -110,18 +117,24 @@ class IssuerSignIn:
         return _with_query(offer.sign_in, asked), way
 
     async def end(self, way: Way | None, answer: Mapping[str, str]) -> Arrived:
-        """Return who signed in, by what the issuer's page sent the browser back with. `Refused` says what to do."""
+        """Complete the sign-in from the provider's callback parameters. Raise `Refused` with a
+        message for the user on failure.
+        """
         if way is None or not hmac.compare_digest(
             way.state.encode(), answer.get("state", "").encode()
         ):
-            raise _refused("This sign-in began in another browser, or long ago. Begin again.")
+            raise _refused(
+                "This sign-in has expired or was started in another browser. Sign in again."
+            )
         known = self._issuers.get(way.issuer)
         if (
             known is None
             or known.entry.people is None
             or answer.get("iss", way.issuer) != way.issuer
         ):
-            raise _refused("This sign-in began with another issuer. Begin again.")
+            raise _refused(
+                "This sign-in was started with a different identity provider. Sign in again."
+            )
         if "code" not in answer:
             why = "".join(each for each in answer.get("error", "") if each.isprintable())[:100]
             raise _refused(f"{known.name} did not sign you in{f' ({why})' if why else ''}.")
@@ -134,11 +147,11 @@ class IssuerSignIn:
         return Arrived(replace(identity, name=shown), granted.id_token, way.next)
 
     def way_out(self, identity: Identity, id_token: str, back: str) -> str:
-        """Return the address at which his issuer signs him out, too; empty if there is none."""
+        """Return the provider's sign-out URL for this user, or "" if there is none."""
         known = self._issuers.get(identity.issuer)
         offer = None if known is None else known.offer
         if known is None or known.entry.people is None or offer is None or not offer.sign_out:
-            return ""  # while it is silent, he would be led to an address where nobody answers
+            return ""  # do not redirect to a provider that is unreachable
         asked = {"client_id": known.entry.people.client, "post_logout_redirect_uri": back}
         return _with_query(
             offer.sign_out, asked | ({"id_token_hint": id_token} if id_token else {})
@@ -148,7 +161,9 @@ class IssuerSignIn:
         for known in self._issuers.values():
             if known.name == name and known.entry.people is not None:
                 return known, known.entry.people
-        raise Refused(RejectReason.NOT_FOUND, "Nobody signs in there. Choose one of these.")
+        raise Refused(
+            RejectReason.NOT_FOUND, "Unknown identity provider. Choose one of the options below."
+        )
 
     async def _exchange(
         self, known: FoundKeys, people: People, way: Way, code: str
@@ -172,7 +187,7 @@ class IssuerSignIn:
     async def _claims(
         self, known: FoundKeys, people: People, id_token: str, nonce: str
     ) -> dict[str, object]:
-        """Return what the id token says, checked as OpenID Connect Core 3.1.3.7 asks."""
+        """Validate the ID token as OpenID Connect Core 3.1.3.7 requires, and return its claims."""
         try:
             claims = claims_in(id_token, known.keys)
         except UnknownKey:
@@ -184,16 +199,18 @@ class IssuerSignIn:
         said = str(claims.get("nonce", "")).encode()
         if claims.get("iss") != known.entry.url or not ours or not lasts:
             raise _refused(
-                f"{known.name} answered for somebody else, or with another clock than ours."
+                f"The ID token from {known.name} has the wrong issuer or audience, or has "
+                "expired. Ask its administrator to check the configuration and clock."
             )
         if not hmac.compare_digest(said, nonce.encode()):
-            raise _refused("This answer belongs to another sign-in. Begin again.")
+            raise _refused("This response belongs to a different sign-in attempt. Sign in again.")
         methods = claims.get("amr")
         if claims.get("acr") not in people.acr and not people.amr & set(
             methods if isinstance(methods, list) else ()
         ):
             raise _refused(
-                f"These pages want a second factor, and {known.name} did not ask you for one. Its administrator can change that."
+                f"A second factor is required, but {known.name} did not ask you for one. Ask "
+                "its administrator to enable two-factor authentication."
             )
         return claims
 
@@ -216,5 +233,5 @@ def _refused(sentence: str) -> Refused:
 def _silent(name: str) -> Refused:
     return Refused(
         RejectReason.NOT_READY,
-        f"{name} does not answer as it should. Try again in a minute, or sign in with a token.",
+        f"{name} is not responding correctly. Try again in a minute, or sign in with a token.",
     )

@@ -1,7 +1,9 @@
-"""The way to an issuer's sign-in page, and back from it with a session.
+"""OpenID Connect routes: the redirect to the identity provider and the callback that starts a
+session.
 
-The browser comes back by a link from another site, which carries no strict cookie. So the way lies in one that such links do carry, and
-the answer is a page of ours that leads on: then the session is sent along.
+The callback is a cross-site navigation, on which browsers do not send SameSite=Strict cookies. The
+sign-in state is therefore stored in a Lax cookie. The callback responds with a page that redirects,
+so that the next request is same-site and includes the session cookie.
 """
 
 from aiohttp import hdrs, web
@@ -21,7 +23,7 @@ from tallystick.services.books.web.sessions import (
 
 
 async def begin(request: web.Request) -> web.Response:
-    """Leads to the issuer that was chosen, or back to the form with what is wrong."""
+    """Redirect to the chosen identity provider, or show the sign-in form with an error."""
     pages = request.app[SHARED]
     next_ = inside(request.query.get("next", "/"))
     if pages.issuers is None:
@@ -38,7 +40,9 @@ async def begin(request: web.Request) -> web.Response:
 
 
 async def arrive(request: web.Request) -> web.Response:
-    """Takes the issuer's answer: a session and the page that was asked for, or the form with what is wrong."""
+    """Handle the identity provider's callback. Start a session and continue to the requested page,
+    or show the sign-in form with an error.
+    """
     pages = request.app[SHARED]
     if pages.issuers is None:
         raise web.HTTPNotFound
@@ -59,6 +63,6 @@ async def arrive(request: web.Request) -> web.Response:
     out = pages.sessions.sealed_as(OUT, arrived.id_token)
     if len(out) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - taken):
         set_cookie(response, OUT, out)
-    else:  # his issuer asks whether to sign him out
+    else:  # without the ID token, the provider asks the user to confirm sign-out
         drop_cookie(response, OUT)
     return response

@@ -1,6 +1,8 @@
-"""Finds payments by a part of what is known of them: some words of a reference or of a payee's name, or the ends of an id as lists shorten it.
+"""Searches payments by partial text: words from a reference or a payee's name, or an abbreviated id
+as shown in lists.
 
-References and names lie sealed, and no index knows their parts. So payments are read, the newest first, and the answer says how far that came.
+References and names are encrypted and have no substring index. The search therefore scans payments,
+newest first, and reports how far it got.
 """
 
 import re
@@ -15,18 +17,22 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import folded
 
 PAGES: Final = 10
-"""Read for one answer: up to 2,000 payments."""
+"""Pages scanned per request, for a total of up to 2,000 payments."""
 BYTES_MIN: Final = 3
-"""Of a text in UTF-8: three Latin letters, or one Chinese character. A shorter one is part of nearly everything."""
+"""Minimum length of the search text in UTF-8: three Latin letters or one Chinese character. Shorter
+text would match almost everything.
+"""
 
 _ENDS: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))?")
-"""`c24cb4…65b5` after it was folded, or its beginning alone."""
+"""Matches an abbreviated id such as `c24cb4…65b5` after normalization, or just its prefix."""
 
 
 def with_fragment(
     look: Look, viewer: Viewer, text: str, before: Place | None, most: int
 ) -> tuple[tuple[KnownPayment, ...], Place | None]:
-    """Return at most so many payments of which the text is a part, and the place before which none was read; None if all were."""
+    """Return up to `most` payments that contain `text`, and the position at which the scan stopped
+    (None if it covered all payments).
+    """
     sought = folded(text)
     if len(sought.encode()) < BYTES_MIN:
         return (), None

@@ -1,7 +1,8 @@
-"""A bank's directory of payees as a page: look somebody up, put him in, import a file, remove him; and who has done so, and when.
+"""Payee directory page: search, add, import and remove payees, and see who changed each entry and
+when.
 
-Whoever may pay for the bank may change it (`form_said`); its other people read it. Names come in forms' bodies, never in addresses, so no log has
-them.
+Users who may pay for the bank can change the directory (`form_said`); the bank's other users can
+only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,16 +25,18 @@ FAULTS_SHOWN: Final = 20
 
 
 async def listed(visit: Visit) -> web.StreamResponse:
-    """The newest entries first; with `ended`, also those that hold no more."""
+    """Render the payee directory, newest first. With `ended`, include replaced and removed
+    entries.
+    """
     return await _page(visit)
 
 
 async def find(visit: Visit) -> web.StreamResponse:
-    """Whom a name, an IBAN or a number means."""
+    """Search the payee directory by name, IBAN or account number."""
     found = await visit.request.post()
     mark, text = str(found.get("mark", "")), str(found.get("text", "")).strip()
     if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), mark):
-        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this page.")
+        raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if not text:
         return await _page(visit)
     (meant,) = await visit.ask(payee_directory.meant, [text])
@@ -42,7 +45,7 @@ async def find(visit: Visit) -> web.StreamResponse:
 
 
 async def add(visit: Visit) -> web.StreamResponse:
-    """One payee as somebody typed him."""
+    """Add the payee entered in the form."""
     said = await form_said(visit)
     typed = {name: said.get(name, "") for name in FIELDS}
     done = await _put(visit, [typed], said)
@@ -51,7 +54,7 @@ async def add(visit: Visit) -> web.StreamResponse:
 
 
 async def take_file(visit: Visit) -> web.StreamResponse:
-    """All payees of a file, or none."""
+    """Import the payees from an uploaded file. If any row is invalid, import none."""
     said = await form_said(visit)
     file = (await visit.request.post()).get("file")
     content = file.file.read() if isinstance(file, web.FileField) else b""
@@ -66,16 +69,16 @@ async def take_file(visit: Visit) -> web.StreamResponse:
             for each in done.wrong
         ]
     elif not faults:
-        faults = ["there are no payees below the line that names the columns"]
+        faults = ["the file has no payees below the header row"]
     return await _page(visit, faults=faults, done=done, warnings=payees.warnings)
 
 
 async def remove(visit: Visit) -> web.StreamResponse:
-    """End an entry. Past payments go on naming him."""
+    """Remove a payee from the directory. Past payments still show the payee's name."""
     said = await form_said(visit)
     id_ = said.get("id", "")
     if len(id_) != 32 or not set(id_) <= set("0123456789abcdef"):
-        raise Refused(RejectReason.BAD_REQUEST, "That is no payee's id.")
+        raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
     await payee_directory.remove(
         visit.pages.books,
         visit.viewer,
@@ -87,12 +90,12 @@ async def remove(visit: Visit) -> web.StreamResponse:
 
 
 _LABELS: Final = {
-    "name": "The name",
-    "account": "The account",
-    "iban": "The IBAN",
-    "bic": "The bank’s BIC",
-    "bank": "The bank’s BIC",
-    "number": "The number",
+    "name": "Name",
+    "account": "Account",
+    "iban": "IBAN",
+    "bic": "BIC",
+    "bank": "BIC",
+    "number": "Account number",
 }
 
 
@@ -119,7 +122,9 @@ async def _page(
     removed: bool = False,
     warnings: Sequence[str] = (),
 ) -> web.Response:
-    """`found`: only these are shown, since somebody looked for `text`."""
+    """Render the payees page. If `found` is given, show only those results of the search for
+    `text`.
+    """
     ended, before = visit.field("ended") == "yes", visit.field("before")
     more = False
     if found is None:

@@ -1,8 +1,9 @@
-"""Pays with a key that lies in somebody's browser wallet: he says what, sees what he signs, and the wallet signs it (EIP-712).
+"""Payment form: the user enters a payment, reviews it and signs it with a browser wallet (EIP-712).
 
-The key never leaves the wallet, and the wallet shows the fields that are signed. The signed payment leaves under the token that he signed in
-with, so nodes know who brings it. Decided here: the two steps, what they check, and what he is told while the outcome is open: never that nothing was
-paid, since he would pay again. Not here: how a payment reaches its end (`wallet`).
+The key never leaves the wallet, which displays the fields being signed. The payment is submitted
+with the user's sign-in token, so nodes know who submitted it. While the outcome is unknown, the
+page must never say that nothing was paid, because the user would pay again. The `wallet` package
+tracks the payment to its final outcome.
 """
 
 from collections.abc import Iterator, Sequence
@@ -44,25 +45,31 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
 OFFERED_MAX: Final = 50
-"""Length of the list of accounts to pay from. With more accounts, the payer types one."""
+"""Maximum number of accounts in the payer drop-down. With more accounts, the user types the id."""
 VALID_MS: Final = 600_000
-"""Somebody reads what he signs, and looks for his hardware wallet."""
+"""Validity period of a payment. Long enough to review it and find a hardware wallet."""
 ATTEMPTS_MAX: Final = 1_000
-"""Of one payment from one form: each looks at all rejected ones before it."""
+"""Maximum attempts at one payment from one form. Each attempt looks up all earlier rejected
+ones.
+"""
 _FORM: Final = Tag(b"tallystick/payment-form")
 
 log = structlog.get_logger("tallystick.books.pages")
 
 
 class Paying(Protocol):
-    """Hands a signed payment over to the nodes."""
+    """Interface through which the web pages submit transactions to the nodes and query them."""
 
     async def send(self, signed: Signed, token: str) -> Outcome:
-        """Its verified outcome, or a `WalletError`."""
+        """Submit a signed transaction and return its verified outcome. Raises `WalletError` on
+        failure.
+        """
         ...
 
     async def check_badge(self, badge: Badge, token: str) -> None:
-        """Raise `NotSent` unless its bank's keys of today have signed it, another `WalletError` if the nodes do not tell them."""
+        """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
+        invalid, or another `WalletError` if the keys cannot be fetched.
+        """
         ...
 
     async def reviewers(self, bank: int, token: str) -> Sequence[bytes]:
@@ -75,7 +82,7 @@ PAYING: Final[web.AppKey[Paying]] = web.AppKey("paying", Paying)
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What somebody typed."""
+    """The values entered in the payment form."""
 
     payer: str = ""
     payee: str = ""
@@ -83,31 +90,36 @@ class Wish:
     asset: str = ""
     id: str = ""
     occasion: str = ""
-    """64 random hex digits of the form that he has filled in."""
+    """Random identifier of this instance of the form, as 64 hex digits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Why there is no payment, above the form."""
+    """An error shown above the payment form."""
 
     title: str
     sentence: str
 
 
-NOTHING_LEFT: Final = "Nothing was paid by this."
-"""Of what we never handed over, and of what has expired."""
-NOT_TAKEN: Final = "The network did not take this payment."
-"""Of what left us: the form below keeps its id, since under one id nothing is paid twice."""
+NOTHING_LEFT: Final = "No payment was made by this attempt."
+"""Error title for a payment that was never submitted or has expired."""
+NOT_TAKEN: Final = "The network did not accept this payment."
+"""Error title for a payment that was submitted. The form keeps its idempotency key, so a retry
+cannot pay twice.
+"""
 
 
 async def form(visit: Visit) -> web.StreamResponse:
-    """What is to be paid, and to whom."""
+    """Render the payment form."""
     return await _form(visit, Wish(payee=visit.field("payee"), amount=visit.field("amount")))
 
 
 async def prepare(visit: Visit) -> web.StreamResponse:
-    """The payment as it will be signed, for him and for his wallet; its page, if he has made it before; the form again if something in it
-    cannot be."""
+    """Validate the payment form and render the signing page.
+
+    Redirect to the existing payment if this is a duplicate. Show the form again if a field is
+    invalid.
+    """
     said = await form_said(visit)
     wish = Wish(*(said.get(name, "").strip() for name in Wish.__slots__))
     genesis = visit.pages.books.genesis
@@ -129,7 +141,7 @@ async def prepare(visit: Visit) -> web.StreamResponse:
 
 
 def seen_before(place: Place) -> web.Response:
-    """Leads to a payment that was made before."""
+    """Redirect to an existing payment's page, which then shows a duplicate notice."""
     return web.Response(status=303, headers={hdrs.LOCATION: page_of(place, before=True)})
 
 
@@ -141,7 +153,11 @@ def sign_page(
     asked: object | None = None,
     payee: Party | None = None,
 ) -> web.Response:
-    """What he signs, for him and for his wallet. `asked`: the request that it pays. `payee`: who that is, as far as his bank knows."""
+    """Render the page on which the user reviews and signs a transfer.
+
+    `asked` is the payment request being paid, if any. `payee` holds what the user's bank knows
+    about the payee.
+    """
     hash_ = genesis_hash(visit.pages.books.genesis)
     domain = Domain(chain_of(hash_), hash_)
     return visit.page(
@@ -159,7 +175,10 @@ def sign_page(
 
 
 async def send(visit: Visit) -> web.StreamResponse:
-    """The signed payment leaves; its page, once it is final. Until then a page that says so, and sends the same bytes again if he likes."""
+    """Submit the signed payment and redirect to its page once it has a receipt.
+
+    If the outcome is unknown, render a page from which the user can resubmit the same transaction.
+    """
     said = await form_said(visit)
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
@@ -181,15 +200,17 @@ async def send(visit: Visit) -> web.StreamResponse:
     except OutcomeUnknown as unknown:
         return _open(visit, wish, transfer, said, unknown.sentence)
     except WalletError as error:
-        if "again" in said:  # the first time, it may have been taken
+        if "again" in said:  # the first submission may have been accepted
             return _open(visit, wish, transfer, said, error.sentence)
         hint = "" if error.reference is None else error.hint
         return await _once_more(
             visit, wish, said, Fault(NOT_TAKEN, f"{error.sentence} {hint}".strip())
         )
-    except Exception:  # whatever it was, the bytes may have left
-        log.exception("a signed payment failed on its way")
-        return _open(visit, wish, transfer, said, "A fault of the books, whose log has the cause.")
+    except Exception:  # the payment may have been sent despite the error
+        log.exception("unexpected error while submitting a payment")
+        return _open(
+            visit, wish, transfer, said, "An internal error occurred; see the books service's log."
+        )
     receipt = getattr(outcome, "receipt", None)
     if receipt is None:
         if isinstance(outcome, Expired):
@@ -199,12 +220,15 @@ async def send(visit: Visit) -> web.StreamResponse:
     repeated = getattr(outcome, "settled_before", False) or getattr(
         outcome, "rejected_before", False
     )
-    page = page_of(place, before=repeated and "again" not in said)  # who looks again was told so
+    # "Check again" is not a duplicate payment
+    page = page_of(place, before=repeated and "again" not in said)
     return web.Response(status=303, headers={hdrs.LOCATION: page})
 
 
 async def _note_reference(visit: Visit, transfer: Transfer, reference: str) -> None:
-    """Keep what he calls the payment, so that lists show it: on the ledger stands a digest of it. A payment never waits for that."""
+    """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
+    failure does not block the payment.
+    """
     if not is_reference(reference) or id_of(reference) != transfer.id:
         return
     try:
@@ -213,17 +237,20 @@ async def _note_reference(visit: Visit, transfer: Transfer, reference: str) -> N
         books = visit.pages.books
         await books.database.keep(payment_references.note, books.keys, named, visit.now_ms)
     except (Refused, OperationalError) as error:
-        log.warning("a payment's reference was not kept", why=str(error))
+        log.warning("could not save the payment reference", why=str(error))
 
 
-_OTHER: Final = "Another payment has this reference already: the one at {}. Give this one a reference of its own."
-_EXPIRED: Final = "Its time was over before the network took it, so it can never be paid. If it is still wanted, pay again."
+_OTHER: Final = "This reference is already used by payment {}. Enter a different reference."
+_EXPIRED: Final = (
+    "The payment expired before the network accepted it and can no longer settle. You can safely "
+    "pay again."
+)
 
 
 def _open(
     visit: Visit, wish: Wish, transfer: Transfer, said: dict[str, str], why: str
 ) -> web.Response:
-    """The page of a payment that may still settle: which one it is, and how to ask again."""
+    """Render the page for a payment whose outcome is unknown, with a button to check again."""
     return visit.page(
         "pay_open.html",
         status=202,
@@ -238,7 +265,9 @@ def _open(
 
 
 async def _once_more(visit: Visit, wish: Wish, said: dict[str, str], fault: Fault) -> web.Response:
-    """Return the page from which he tries again. A request is tried again as a request: a plain payment would not name the payee's order."""
+    """Render the retry page after a failure. A payment request is retried as a request, because a
+    plain payment would not identify the payee's order.
+    """
     if not said.get("request"):
         return await _form(visit, wish, fault, 400)
     return visit.page(
@@ -268,16 +297,17 @@ async def _form(
 
 
 def offered(look: Look, viewer: Viewer) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
-    """Return the accounts to pay from and the assets. With more than `OFFERED_MAX` accounts, only
-    the first is returned, as the default of a text field."""
+    """Return the accounts and assets to offer in the payment form. With more than `OFFERED_MAX`
+    accounts, return only the first, as the default for a text field.
+    """
     accounts = accounts_of(look, viewer, limit=OFFERED_MAX + 1)
     return look.as_of, accounts[:1] if len(accounts) > OFFERED_MAX else accounts, asset_codes(look)
 
 
 def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:
-    """`Refused` with a sentence about the field that cannot be."""
+    """Build the unsigned transfer from the form. Raise `Refused` if a field is invalid."""
     if not wish.payer or not wish.payee:
-        raise Refused(RejectReason.BAD_FIELD, "Say who pays, and who is paid.")
+        raise Refused(RejectReason.BAD_FIELD, "Enter both the payer and the payee.")
     asset = wish.asset.upper()
     return tx_builder.transfer(
         terms,
@@ -294,7 +324,9 @@ def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:
 def _made_before(
     look: Look, viewer: Viewer, transfer: Transfer, wish: Wish
 ) -> tuple[PaymentId, KnownPayment | None]:
-    """The id to pay under, and the payment if it was made already. `Refused` if the reference that he has typed was another payment's."""
+    """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
+    `Refused` if a different payment has used the reference.
+    """
     payer = AccountId(transfer.account)
     if not wish.id:
         return next_attempt(look, viewer, payer, _ids_of_form(transfer, wish.occasion))
@@ -305,7 +337,9 @@ def _made_before(
 
 
 def _ids_of_form(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
-    """The ids of the attempts at one payment from one form: the same after a reload, others once he has changed what is paid."""
+    """Yield the idempotency keys for successive attempts at a payment. They stay the same after a
+    reload and change when the payment details do.
+    """
     said = transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor
     form = occasion or token_bytes(32).hex()
     for number in range(ATTEMPTS_MAX):
@@ -313,6 +347,6 @@ def _ids_of_form(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
 
 
 def _is_same(made: KnownPayment, transfer: Transfer) -> bool:
-    """Whether that is the payment which he wants to make now."""
+    """Return whether `made` has the same payee, asset and amount as `transfer`."""
     asked = made.payee and made.payee.account, made.asset and made.asset.code, made.asked_minor
     return asked == (transfer.creditor, transfer.asset, transfer.amount_minor)

@@ -1,7 +1,12 @@
-"""Payment requests on pages: one sees who asks, signed by his bank, and pays; another asks, and gets a text, a link and a QR code.
+"""Pages for paying a payment request and for creating one.
 
-A request comes in a form's body, never in an address, so no log has it. Each attempt's id follows from the request and the payer: two tabs sign
-the same id, and the ledger takes it once. Not here: signing and sending (`payment_form`), what a request holds (`wallet.core.payment_request`).
+The payer sees the payee's identity as signed by the payee's bank. The payee gets the request as
+text, a link and a QR code.
+
+Requests are sent in form bodies, never in URLs, to keep them out of logs. Each attempt's
+idempotency key is derived from the request and the payer, so two tabs sign the same key and the
+ledger pays only once. `payment_form` handles signing and submission, and `PaymentRequest` defines
+the format.
 """
 
 from contextlib import suppress
@@ -48,22 +53,24 @@ DAY_S: Final = 86_400
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """Who asks for what, for a page."""
+    """A payment request prepared for display."""
 
     request: PaymentRequest
     bank: str
     amount: str
-    """Empty if it is the payer's to say."""
+    """The formatted amount, or "" if the payer chooses it."""
 
 
 async def show(visit: Visit) -> web.StreamResponse:
-    """Who asks for what; the payer says from which account."""
+    """Render a payment request, with a form for choosing the account to pay from."""
     said = await form_said(visit)
     return await _shown(visit, said.get("request", ""))
 
 
 async def prepare(visit: Visit) -> web.StreamResponse:
-    """The payment as it will be signed; the page of the payment, if it was made already."""
+    """Render the signing page for a payment request, or redirect to the payment if it was already
+    made.
+    """
     said = await form_said(visit)
     text, payer = said.get("request", ""), said.get("payer", "").strip()
     try:
@@ -71,7 +78,8 @@ async def prepare(visit: Visit) -> web.StreamResponse:
         asked = _read(visit, terms, text)
         request, account = asked.request, parse_account(payer)
         minor = amount_to_pay(request, _amount(terms, said, request.asset), terms.exponents)
-        # Of several payments, the form names one: its second click pays nothing.
+        # If the request allows multiple payments, the form's id identifies this one, so a double
+        # click pays once.
         named = bytes.fromhex(said.get("occasion", "")) if request.several else b""
         ids = (request.attempt(account, number, named) for number in range(ATTEMPTS_MAX))
         id_, made = await visit.ask(next_attempt, account, ids)
@@ -95,14 +103,14 @@ async def prepare(visit: Visit) -> web.StreamResponse:
         )
     except (Refused, ValueError) as refused:
         return await _shown(
-            visit, text, getattr(refused, "detail", "This form is not ours."), payer
+            visit, text, getattr(refused, "detail", "The form data is invalid."), payer
         )
     wish = Wish(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
     return sign_page(visit, terms, wish, transfer, asked)
 
 
 def _amount(terms: Terms, said: dict[str, str], asset: str) -> str | None:
-    """Return the form's amount as `1250.75`, however he has written it; None if he has left it empty."""
+    """Return the form's amount normalized to the format `1250.75`, or None if it is blank."""
     typed = said.get("amount", "").strip()
     return amount_typed(typed, asset, terms.decimals(asset)) if typed else None
 
@@ -130,7 +138,9 @@ async def _shown(visit: Visit, text: str, fault: str = "", payer: str = "") -> w
 
 
 def _read(visit: Visit, terms: Terms, text: str) -> Asked:
-    """Return the request, or raise `Refused`. Nothing of it is shown or signed before `_confirm`."""
+    """Parse a payment request, or raise `Refused`. Call `_confirm` before showing or signing any of
+    it.
+    """
     genesis = visit.pages.books.genesis
     request = PaymentRequest.read(text)
     bank = check_request(request, genesis, terms.chain, visit.now_ms).name
@@ -139,25 +149,29 @@ def _read(visit: Visit, terms: Terms, text: str) -> Asked:
 
 
 async def _confirm(visit: Visit, request: PaymentRequest) -> None:
-    """Raise `Refused` unless the payee's bank has signed the badge with its keys of today."""
+    """Raise `Refused` unless the payee credential is signed with the current keys of the payee's
+    bank.
+    """
     try:
         await visit.request.app[PAYING].check_badge(request.badge, visit.identity.token)
     except (Unreachable, Denied) as error:
-        detail = f"Who asks cannot be checked now. {error.sentence}"
+        detail = f"The payee cannot be verified right now. {error.sentence}"
         raise Refused(RejectReason.NOT_READY, detail) from None
 
 
 async def ask_form(visit: Visit) -> web.StreamResponse:
-    """What somebody asks for."""
+    """Render the form for creating a payment request."""
     return await _ask_page(visit, {})
 
 
 async def make(visit: Visit) -> web.StreamResponse:
-    """The request as a text, a link and a QR code. These books keep nothing of it."""
+    """Create a payment request and show it as text, a link and a QR code. The request is not
+    stored.
+    """
     said = await form_said(visit)
     try:
         made = _made(visit, await visit.ask(asset_codes), said)
-        with suppress(Unreachable, Denied):  # whoever pays checks it anyway
+        with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
             await visit.request.app[PAYING].check_badge(made.badge, visit.identity.token)
     except Refused as refused:
         return await _ask_page(visit, said, refused.detail)
@@ -172,7 +186,7 @@ def _made(visit: Visit, assets: tuple[str, ...], said: dict[str, str]) -> Paymen
     check_badge(badge, genesis, visit.now_ms)
     days = said.get("days", "").strip()
     if not (days.isascii() and days.isdecimal() and len(days) <= 5 and 1 <= int(days) <= DAYS_MAX):
-        raise Refused(RejectReason.BAD_FIELD, f"Say for how many days: 1 to {DAYS_MAX}.")
+        raise Refused(RejectReason.BAD_FIELD, f"Enter a validity period of 1 to {DAYS_MAX} days.")
     asset, now_s = terms.known_asset(said.get("asset", "")), visit.now_ms // 1_000
     amount = _amount(terms, said, asset)
     return PaymentRequest(

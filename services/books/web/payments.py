@@ -1,4 +1,4 @@
-"""All payments that somebody may see, and each of them on a page of its own."""
+"""The payment list, the payment detail page and receipt downloads."""
 
 from typing import Final, NamedTuple
 
@@ -38,7 +38,7 @@ CHANGE: Final = NUMBER_OF[Change]
 
 
 async def listed(visit: Visit) -> web.StreamResponse:
-    """The list with its filters, newest first."""
+    """Render the filtered list of payments, newest first."""
     genesis = visit.pages.books.genesis
     assets = await visit.ask(asset_codes)
     filters = filters_of(visit.request.query, genesis, visit.pages.zone, assets)
@@ -54,7 +54,7 @@ async def listed(visit: Visit) -> web.StreamResponse:
 
 
 async def receipt(visit: Visit) -> web.StreamResponse:
-    """The receipt as a file, which anybody can check without trusting us; for those who may have it."""
+    """Send a payment's receipt, which can be verified offline, if the user may access it."""
     place = place_from(visit.request.match_info["place"])
     found = await visit.ask(_receipt, place)
     name = f'attachment; filename="receipt-{place}.json"'
@@ -70,7 +70,7 @@ def _receipt(look: Look, viewer: Viewer, place: Place) -> Receipt:
 
 
 class _Page(NamedTuple):
-    """A payment and what stands around it, from one state of the books."""
+    """Data for the payment detail page, read from one database snapshot."""
 
     as_of: AsOf
     payment: KnownPayment
@@ -82,8 +82,11 @@ class _Page(NamedTuple):
 
 
 async def one(visit: Visit) -> web.StreamResponse:
-    """What became of a payment, what to do now, and then everything else about it. Whoever has just paid names his receipt's height as
-    `min_height`: a replica that lags would tell him that there is no such payment."""
+    """Render a payment's outcome, the recommended next step and its details.
+
+    After a payment, the redirect passes the receipt's height as `min_height`. Otherwise a lagging
+    replica would report that the payment does not exist.
+    """
     place = place_from(visit.request.match_info["place"])
 
     def work(look: Look) -> _Page:
@@ -121,7 +124,9 @@ async def one(visit: Visit) -> web.StreamResponse:
 
 
 def _allowance(look: Look, viewer: Viewer, found: KnownPayment) -> Usage | None:
-    """What the payer may still send, for whoever asks why his payment did not go through."""
+    """Return the payer's remaining limit if the payment did not settle and the viewer owns the
+    account.
+    """
     payer = found.payer
     if found.status is Status.SETTLED or found.asset is None or payer.participant is None:
         return None

@@ -1,7 +1,7 @@
-"""One request for a page, and the error pages: what somebody sees whose session has ended, or who asks for what is not there.
+"""Request context for web pages, the session check that runs before each page, and the mapping from
+errors to error pages.
 
-Decided here: the order of checks for every page (session, then the page), and the page that each fault becomes. Not here: which pages
-there are (`routes`).
+The pages themselves are listed in `routes`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -34,7 +34,7 @@ log = structlog.get_logger("tallystick.books.pages")
 
 @dataclass(frozen=True, slots=True)
 class Pages:
-    """What the pages of one process share."""
+    """Dependencies shared by all page handlers in a process."""
 
     books: Books
     sign_in: SignIn
@@ -43,7 +43,7 @@ class Pages:
     zone: Zone
     now_ms: Callable[[], int]
     issuers: IssuerSignIn | None = None
-    """With whom people may sign in, beside a token."""
+    """Identity providers offered in addition to token sign-in."""
 
 
 SHARED: Final[web.AppKey[Pages]] = web.AppKey("shared_by_pages", Pages)
@@ -51,7 +51,7 @@ SHARED: Final[web.AppKey[Pages]] = web.AppKey("shared_by_pages", Pages)
 
 @dataclass(frozen=True, slots=True)
 class Visit:
-    """A request by somebody who is signed in."""
+    """A page request from a signed-in user."""
 
     request: web.Request
     pages: Pages
@@ -63,23 +63,30 @@ class Visit:
         return self.identity.viewer
 
     def field(self, name: str) -> str:
-        """What the address says under a name, without blanks at its ends; empty if nothing."""
+        """Return the query parameter `name` without surrounding whitespace, or "" if it is
+        absent.
+        """
         return self.request.query.get(name, "").strip()
 
     @property
     def today(self) -> Day:
-        """The network's own day."""
+        """The current day in the network's time zone."""
         return self.pages.zone.day_of(self.now_ms)
 
     @property
     def day(self) -> Day:
-        """The day that the address names, today without one. `Refused(BAD_REQUEST)` for what is none, or has not come."""
+        """The day given by the `day` parameter, or today. Raises `Refused(BAD_REQUEST)` for an
+        invalid or future date.
+        """
         text = self.field("day")
         found = self.pages.zone.day_from(text) if text else self.today
         if found is None:
-            raise Refused(RejectReason.BAD_REQUEST, f"{text!r} is not a date such as 2026-12-23.")
+            raise Refused(
+                RejectReason.BAD_REQUEST,
+                f"{text!r} is not a valid date. Use the format 2026-12-23.",
+            )
         if found.from_ms > self.now_ms:
-            raise Refused(RejectReason.BAD_REQUEST, f"{text} has not come yet.")
+            raise Refused(RejectReason.BAD_REQUEST, f"{text} is in the future.")
         return found
 
     async def ask_of(
@@ -89,7 +96,9 @@ class Visit:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> tuple[AsOf, T]:
-        """`work(look, viewer, …)` on the state at the end of a day, today on the newest one; and how far the books have come."""
+        """Run `work(look, viewer, …)` as of the end of `day`, or on the latest state for today.
+        Return the latest indexed block and the result.
+        """
 
         def run(look: Look) -> tuple[AsOf, T]:
             then = as_of(for_people(look), day.to_ms)
@@ -100,7 +109,7 @@ class Visit:
     async def ask(
         self, work: Callable[Concatenate[Look, Viewer, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """`work(look, viewer, …)` on one state of the books."""
+        """Run `work(look, viewer, …)` on one database snapshot and return its result."""
 
         def run(look: Look) -> T:
             return work(for_people(look), self.viewer, *args, **kwargs)
@@ -110,7 +119,7 @@ class Visit:
     def page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object
     ) -> web.Response:
-        """The answer that a template gives. A page of a day that is over does not renew itself."""
+        """Render `template` as the response. Pages for past days do not refresh themselves."""
         day = values.get("day", self.today)
         is_today = isinstance(day, Day) and day.to_ms > self.now_ms
         values |= {"today": self.today.date, "is_today": is_today} | (
@@ -126,7 +135,9 @@ Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def for_members(handler: PageHandler) -> Handler:
-    """The handler of a page that one must be signed in for."""
+    """Wrap a page handler so that it requires a session, applies rate limits and renders errors as
+    pages.
+    """
 
     async def answer(request: web.Request) -> web.StreamResponse:
         pages = request.app[SHARED]
@@ -143,11 +154,11 @@ def for_members(handler: PageHandler) -> Handler:
         except Refused as refused:
             return problem(request, refused.reason, refused.detail, identity)
         except ConnectionError:
-            raise  # nobody is there to read a page
+            raise  # the client has disconnected
         except OperationalError as error:
-            log.warning("database away", path=request.path, error=str(error))
+            log.warning("database unavailable", path=request.path, error=str(error))
             return _failed(request, identity, "unavailable.html", 503)
-        except Exception:  # the last line of defence: the reader gets a page, the log the cause
+        except Exception:  # last resort: show an error page and log the cause
             log.exception("page failed", path=request.path)
             return _failed(request, identity, "failed.html", 500)
 
@@ -155,12 +166,15 @@ def for_members(handler: PageHandler) -> Handler:
 
 
 def _to_sign_in(request: web.Request, pages: Pages, now_ms: int) -> web.Response:
-    """The way to the sign-in page and back. A part that renews itself moves the whole page there, not into itself."""
+    """Redirect to the sign-in page, which then returns to this URL. For an htmx request, redirect
+    the whole page.
+    """
     address = f"/sign-in?{urlencode({'next': request.path_qs})}"
     if "HX-Request" in request.headers:
         return web.Response(status=401, headers={"HX-Redirect": address})
     if SESSION not in request.cookies and request.headers.get("Sec-Fetch-Site") == "cross-site":
-        # A link in a mail: browsers keep our cookie back until one of our own pages leads on.
+        # The user followed a cross-site link, as in an email. Browsers withhold the session cookie
+        # until one of our own pages navigates.
         return pages.rendering.page(request, "arriving.html", now_ms, address=request.path_qs)
     response = web.Response(status=303, headers={hdrs.LOCATION: address})
     if SESSION in request.cookies:
@@ -180,7 +194,7 @@ _STATUS: Final = {
 def problem(
     request: web.Request, reason: RejectReason, detail: str, identity: Identity | None
 ) -> web.Response:
-    """The page for what is not there, not yours, not readable or not ready."""
+    """Render the error page for a refused request, with the HTTP status that matches `reason`."""
     pages = request.app[SHARED]
     status = _STATUS.get(reason, 400)
     page = pages.rendering.page(

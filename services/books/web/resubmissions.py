@@ -1,6 +1,7 @@
-"""Finds the payment that was made in the place of one that failed, so that nobody who reads "rejected" pays a second time.
+"""Finds the resubmission of a failed payment, so that a user who sees "rejected" does not pay a
+second time.
 
-Not here: how the ids of later attempts are made (`wallet.core.retry_ids`).
+The wallet derives the ids of later attempts (`ids_after`).
 """
 
 from tallystick.network.proofs.receipts import Status
@@ -19,13 +20,15 @@ _FAILED = (Status.REJECTED, Status.EXPIRED)
 def sequel_of(
     look: Look, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
 ) -> KnownPayment | None:
-    """Return the last attempt at a failed payment of a file, or the payment that had its id before; None if there is none that he may see."""
+    """Return the latest retry of a failed payment from a payment file, or the earlier payment that
+    used its id. Return None if the viewer can see neither.
+    """
     if failed.status not in _FAILED:
         return None
     holder = _under(look, viewer, payer, failed.id)
     if holder is None:
         return None
-    if holder.place != failed.place:  # else a later list has used the id again
+    if holder.place != failed.place:  # a different payment holds this id
         is_first = failed.reason is RejectReason.ID_TAKEN and holder.place < failed.place
         return holder if is_first else None
     last = None

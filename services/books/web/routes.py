@@ -1,4 +1,4 @@
-"""Puts the pages on the application that serves the interface, too. The one list of their addresses."""
+"""Route table of the web interface. Adds the pages to the application that also serves the API."""
 
 import time
 from collections.abc import Callable
@@ -49,7 +49,7 @@ from tallystick.services.books.web.templating import HEADERS, Rendering
 
 
 async def first_screen(visit: Visit) -> web.StreamResponse:
-    """What somebody needs first, as his rights say."""
+    """Render the home page: supervision for a supervisor, treasury for everyone else."""
     if visit.viewer.everything:
         return await supervision.overview(visit)
     return await treasury.overview(visit)
@@ -65,7 +65,8 @@ _MEMBERS: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/payments/file", downloads.payments_file),
     ("/payments/{place}", payments.one),
     ("/payments/{place}/receipt", payments.receipt),
-    ("/payments/{place}/verdict", payments.one),  # where a form was sent when the session had ended
+    # reached after sign-in if the session expired during a POST
+    ("/payments/{place}/verdict", payments.one),
     ("/accounts", account_list.listed),
     ("/accounts/file", downloads.accounts_file),
     ("/accounts/{account}", treasury.account),
@@ -75,7 +76,7 @@ _MEMBERS: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/accounts/{account}/statement/proofs", statement_proofs.shown),
     ("/accounts/{account}/statement/proven", statement_proofs.file),
     ("/payees", payees.listed),
-    ("/payees/find", payees.listed),  # where a form was sent when the session had ended
+    ("/payees/find", payees.listed),  # reached after sign-in if the session expired during a POST
     ("/payees/file", payees.listed),
     ("/payees/remove", payees.listed),
     ("/search", search.search),
@@ -92,7 +93,14 @@ def add_pages(
     pays: Paying | None = None,
     issuers: IssuerSignIn | None = None,
 ) -> None:
-    """Adds every page. `pays`: by whom payments leave that are signed here; None: nobody pays here. `issuers`: with whom people may sign in, beside a token. `secret`: seals sessions; the same for all servers behind one name, at least 16 bytes."""
+    """Register all web pages on `app`.
+
+    Args:
+        secret: Encrypts session cookies. It must be at least 16 bytes long and the same on all
+            servers behind one host name.
+        pays: Submits transactions that are signed in the browser. None disables payments.
+        issuers: Identity providers to offer in addition to token sign-in.
+    """
     sessions, zone = Sessions(secret), Zone(zone_of(time_zone))
     rendering = Rendering(books.genesis, zone, sessions)
     app[SHARED] = Pages(books, sign_in, sessions, rendering, zone, now_ms, issuers)
@@ -139,19 +147,19 @@ def add_pages(
     for method, path, handler in routes:
         app.router.add_route(method, path, handler)
     ours = frozenset((method, path) for method, path, _ in routes)
-    app.setdefault(PAGES, set()).update(ours)  # which the interface's own guard leaves to us
+    app.setdefault(PAGES, set()).update(ours)  # exempts these routes from API authentication
     app.middlewares.append(_missing_pages)
     app.on_response_prepare.append(partial(_set_headers, ours))
 
 
 @web.middleware
 async def _missing_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """A person who followed a wrong address gets a page; a program that asked the interface gets its own answer."""
+    """Render an HTML 404 page for browsers. API clients get the API's own error response."""
     try:
         return await handler(request)
     except web.HTTPNotFound:
         page, _, fragment = request.path.partition("#")
-        if page == "/pay" and fragment:  # a mail program has percent-encoded the link's "#"
+        if page == "/pay" and fragment:  # an email client has percent-encoded the link's "#"
             location = f"/pay#{quote(fragment, safe=':', errors='replace')}"
             return web.Response(status=303, headers={**HEADERS, hdrs.LOCATION: location})
         if "text/html" not in request.headers.get(hdrs.ACCEPT, "") or request.path.startswith(
@@ -168,7 +176,9 @@ async def _missing_pages(request: web.Request, handler: Handler) -> web.StreamRe
 async def _set_headers(
     ours: frozenset[tuple[str, str]], request: web.Request, response: web.StreamResponse
 ) -> None:
-    """The headers of pages, whatever the rest of the application says of its answers."""
+    """Set the security and cache headers on page responses, overriding the application's
+    defaults.
+    """
     resource = request.match_info.route.resource
     if resource is None or (request.method, resource.canonical) not in ours:
         return

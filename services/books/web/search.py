@@ -1,8 +1,10 @@
-"""One box for everything: what somebody typed is tried as each thing that it may be, and one sure find opens at once.
+"""Global search: tries every interpretation of the search text, and redirects if there is exactly
+one certain match.
 
-Whoever reads "nothing found" pays again, so it is said only of what was looked through to the end. Decided here: in which order a text is
-read (place, account, id or reference, amount, bank, day, and last a part of something). Not here: how payments are found (`asking`,
-`fragments`), how amounts are read (`amount_input`).
+A user who sees "no results" may pay again, so the page says that only after a complete search. The
+text is interpreted, in order, as a position, an account, an id or reference, an amount, a bank, a
+date, and finally a partial match. The lookups are in `queries` and `partial_search`; amounts are
+parsed in `amount_input`.
 """
 
 import re
@@ -29,16 +31,18 @@ from tallystick.services.books.web.request_context import Visit
 from tallystick.wallet.core.reformatted_ids import former_spellings
 
 ROWS: Final = 20
-"""Of each kind of find."""
+"""Maximum number of results per group."""
 ROUNDS: Final = 20
-"""How often a search goes on by itself where nothing has fitted yet: some 130,000 payments."""
+"""How many times a search continues automatically while it lacks results. Covers about 130,000
+payments.
+"""
 
 _QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”»]")
 
 
 @dataclass(frozen=True, slots=True)
 class Find:
-    """Payments that fit one reading of the text."""
+    """The payments that match one interpretation of the search text."""
 
     title: str
     payments: tuple[KnownPayment, ...]
@@ -47,23 +51,23 @@ class Find:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """All that a text may be."""
+    """The results for all interpretations of a search text."""
 
     as_of: AsOf
     finds: tuple[Find, ...]
     searched_to: Place | None
-    """Earlier payments were not looked at; None: all were."""
+    """Position before which payments were not searched; None if the search was complete."""
     reached_ms: int = 0
-    """The time of that place."""
+    """Block time at `searched_to`."""
     fragments: tuple[KnownPayment, ...] = ()
-    """Payments of which the text is only a part; looked for if nothing else fits."""
+    """Partial matches. They are searched only if nothing else matches."""
     fragments_to: Place | None = None
-    """Earlier payments were not read for that; None: all were."""
+    """Position before which payments were not scanned for partial matches; None if all were."""
     fragments_ms: int = 0
 
 
 async def search(visit: Visit) -> web.StreamResponse:
-    """The one thing that was meant, or all that it may be."""
+    """Redirect to the only match for the search text, or render all matches."""
     text = " ".join(visit.field("q").split())
     text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
     if not text:
@@ -89,7 +93,9 @@ def _go(path: str) -> web.Response:
 
 
 def _place_or_account(text: str) -> str | None:
-    """The address of a place such as 48210-17, or of an account."""
+    """Return the page URL if `text` is a position such as 48210-17 or an account id, otherwise
+    None.
+    """
     try:
         return f"/payments/{place_from(text)}"
     except Refused:
@@ -101,7 +107,9 @@ def _place_or_account(text: str) -> str | None:
 
 
 def find(look: Look, viewer: Viewer, text: str, before: Place | None, day: Day | None) -> Found:
-    """Return the payments that a text may mean, those before a place if one is named. `day`: the one that the text names."""
+    """Return the payments that match `text`, starting before `before` if given. `day` is the text
+    parsed as a date, if it is one.
+    """
     finds: dict[str, Find] = {}
     reached: list[Place] = []
     for title, wanted, exponent in (*_payees(look, viewer, text), *_readings(look, text, day)):
@@ -110,7 +118,7 @@ def find(look: Look, viewer: Viewer, text: str, before: Place | None, day: Day |
                 look, viewer, replace(wanted, before=before), exponent
             )
         except Refused:
-            continue  # the text cannot be that
+            continue  # the text is not valid in this interpretation
         earlier = finds.get(title, Find(title, (), more=False))
         finds[title] = Find(title, earlier.payments + its, earlier.more or more)
         reached += [] if searched_to is None else [searched_to]
@@ -124,7 +132,7 @@ def find(look: Look, viewer: Viewer, text: str, before: Place | None, day: Day |
 def _with_fragments(
     look: Look, viewer: Viewer, found: Found, text: str, before: Place | None
 ) -> Found:
-    """Return the same with the payments of which the text is a part."""
+    """Return `found` with the partial matches for `text` added."""
     its, place = with_fragment(look, viewer, text, before, ROWS)
     time_ms = 0 if place is None else time_of(look, place.height)
     return replace(found, fragments=its, fragments_to=place, fragments_ms=time_ms)
@@ -133,7 +141,9 @@ def _with_fragments(
 def _searched(
     look: Look, viewer: Viewer, wanted: Wanted, exponent: int | None
 ) -> tuple[tuple[KnownPayment, ...], bool, Place | None]:
-    """What fits, whether there is more of it, and how far the search came if it did not come to the end."""
+    """Run one query. Return its matches, whether there are more, and the position at which it
+    stopped if it was incomplete.
+    """
     found: list[KnownPayment] = []
     for _ in range(ROUNDS):
         page = payments(look, viewer, wanted)
@@ -149,39 +159,41 @@ def _fits(payment: KnownPayment, exponent: int | None) -> bool:
 
 
 def _payees(look: Look, viewer: Viewer, text: str) -> Iterator[tuple[str, Wanted, None]]:
-    """The same, for payees whom his bank's directory knows by this name, IBAN or number."""
+    """Yield a query for each payee in the bank's directory that has this name, IBAN or account
+    number.
+    """
     for account, name in accounts_named(look, viewer, text).items():
         yield f"To or from {name}", Wanted(other=account, limit=ROWS), None
 
 
 def _readings(look: Look, text: str, day: Day | None) -> Iterator[tuple[str, Wanted, int | None]]:
-    """(what it may be, what to ask for, the decimal places that an amount was read with)."""
-    yield "With this id or reference", Wanted(id=text, limit=ROWS), None
-    if text.isdigit():  # a spreadsheet shows 1 for 0001
+    """Yield (title, query, decimal places of the amount) for each interpretation of `text`."""
+    yield "Matching ID or reference", Wanted(id=text, limit=ROWS), None
+    if text.isdigit():  # spreadsheets display 0001 as 1
         for other in former_spellings(text):
-            yield "With this number, but for zeros in front", Wanted(id=other, limit=ROWS), None
+            yield "Matching number, ignoring leading zeros", Wanted(id=other, limit=ROWS), None
     if day is not None:
         wanted = Wanted(from_ms=day.from_ms, to_ms=day.to_ms, limit=ROWS)
         yield f"On {on_day(day.date)}", wanted, None
     known = {asset.code: asset.exponent for asset in look.genesis.assets}
     exponents = {code: known.get(code, decimals_of(code)) for code in asset_codes(look)}
     meant = {code: amounts_meant(text, code, places) for code, places in exponents.items()}
-    if any(each.isalpha() or each in "€£$¥" for each in text):  # a currency stands beside it
+    if any(each.isalpha() or each in "€£$¥" for each in text):  # the text includes a currency
         for code, amounts in meant.items():
             for minor in amounts:
                 wanted = Wanted(amount_min=minor, amount_max=minor, asset=code, limit=ROWS)
-                yield f"Of this amount in {code}", wanted, exponents[code]
+                yield f"Matching amount in {code}", wanted, exponents[code]
     else:
         for exponent, minor in sorted(
             {(exponents[code], minor) for code, its in meant.items() for minor in its}, reverse=True
         ):
             wanted = Wanted(amount_min=minor, amount_max=minor, limit=ROWS)
-            yield "Of this amount", wanted, exponent
+            yield "Matching amount", wanted, exponent
     for bank in look.genesis.participants:
         if len(_letters(text)) > 2 and _letters(text) in _letters(bank.name):
             yield f"To or from {bank.name}", Wanted(other=int(bank.id), limit=ROWS), None
 
 
 def _letters(text: str) -> str:
-    """Return the small letters and digits of a text: `Bank B` is `bank-b`."""
+    """Reduce `text` to lowercase letters and digits, so that `Bank B` matches `bank-b`."""
     return "".join(filter(str.isalnum, text.casefold()))

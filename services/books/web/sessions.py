@@ -1,8 +1,7 @@
-"""Who is signed in, kept by his own browser: a sealed cookie that only servers with the same secret can read, and that ends with the
-token it was given for. So a session outlives a restart, and any server of the books takes it.
+"""Stateless sessions in encrypted cookies, and CSRF tokens for forms.
 
-Decided here: what the cookies hold and how they are sealed, and the mark by which a form proves that it came from one of our pages.
-Not here: how somebody proves who he is (`login_methods`).
+Only servers that share the secret can read a session, so it survives restarts and works on any
+replica. It expires with the token that created it. Credentials are verified in `login_methods`.
 """
 
 import hmac
@@ -25,43 +24,52 @@ from tallystick.services.books.visibility import Viewer
 
 SESSION: Final = "__Host-books"
 MORE: Final = "__Host-books-more"
-"""The rest of a session that is too long for one cookie."""
+"""Overflow cookie for a session that does not fit in one cookie."""
 FORM: Final = "__Host-books-form"
 COOKIE_CHARACTERS_MAX: Final = 3_800
-"""Browsers drop a cookie above 4,096 bytes, its name and attributes included."""
+"""Browsers drop cookies larger than 4,096 bytes, including the name and attributes."""
 _FIRST_CHARACTERS: Final = COOKIE_CHARACTERS_MAX - 1
-"""Of a session in two cookies, the first has so many: no multiple of four, as the length of a whole one is."""
+"""Length of the first cookie of a split session. It is not a multiple of four, so it cannot be
+mistaken for a complete base64 value.
+"""
 ALL_CHARACTERS_MAX: Final = 7_600
-"""A session and what an issuer knows somebody by: all cookies together are one line of a request, which has its own bound here and in
-proxies."""
+"""Combined size limit of the session and ID token cookies. All cookies share one header line, whose
+length this server and proxies limit.
+"""
 WAY: Final = "__Host-books-way"
-"""A sign-in under way at an issuer."""
+"""Cookie with the state of an OpenID Connect sign-in in progress."""
 OUT: Final = "__Host-books-out"
-"""By what an issuer knows whom to sign out."""
+"""Cookie with the ID token that the identity provider needs for sign-out."""
 _NONCE_BYTES: Final = 12
 _SEAL_BYTES: Final = _NONCE_BYTES + 16
 _COMPRESSED: Final = b"\x78"
-"""How zlib begins, and no identity in msgpack."""
+"""First byte of a zlib stream. A msgpack-encoded identity never starts with it."""
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who signed in, what he may see, and until when."""
+    """A signed-in user, with their access rights and session expiry."""
 
     name: str
     viewer: Viewer
     ends_ms: int
     key: str = ""
-    """The key that vouches for him; without trust in it the session ends early."""
+    """Id of the key that signed the token. The session ends early if that key is no longer
+    trusted.
+    """
     token: str = ""
-    """What he signed in with, if he may pay by it: nodes take his payments under it. Sealed like all of this."""
+    """The sign-in token, kept only if it may submit payments to nodes. It is encrypted with the
+    rest of the session.
+    """
     issuer: str = ""
-    """The address of the issuer whose key it is; empty for keys from a file."""
+    """URL of the identity provider that owns the key; empty for keys from a file."""
     powers: str = ""
-    """What that issuer might give when he signed in. With other powers, he signs in again."""
+    """What the identity provider was allowed to grant at sign-in. If that changes, the user must
+    sign in again.
+    """
     too_long: bool = False
-    """Whether the token is missing because no browser would keep it."""
+    """Whether the token was omitted because it does not fit in browser cookies."""
     compliance: bool = False
     """Whether the token has the scope `compliance`."""
     gateway: bool = False
@@ -69,7 +77,9 @@ class Identity:
 
 
 class Sessions:
-    """Seals and opens the cookies. Servers behind one name share `secret`: at least 16 bytes that nobody can guess."""
+    """Encrypts and decrypts session cookies. Servers behind one host name must share `secret`,
+    which must be at least 16 random bytes.
+    """
 
     def __init__(self, secret: bytes) -> None:
         def derived(use: bytes) -> bytes:
@@ -79,21 +89,24 @@ class Sessions:
         self._form = derived(b"form")
 
     def sealed(self, identity: Identity) -> str:
-        """The text that `set_session` takes; `Refused(OVERSIZED)` if a browser would drop it."""
+        """Encrypt `identity` for `set_session`. Raise `Refused(OVERSIZED)` if the result is too
+        large for browser cookies.
+        """
         nonce = secrets.token_bytes(_NONCE_BYTES)
         text = nonce + self._seal.encrypt(nonce, _packed(identity), None)
         if len(text) * 4 > ALL_CHARACTERS_MAX * 3 and identity.token:
-            # He looks, and pays elsewhere.
+            # Drop the token. The user can still view pages but cannot pay here.
             return self.sealed(replace(identity, token="", too_long=True))
         if len(text) * 4 > ALL_CHARACTERS_MAX * 3:
             raise Refused(
                 RejectReason.OVERSIZED,
-                "This token names more accounts than a browser session can hold. Use one for your whole bank, or one with fewer accounts.",
+                "This token lists too many accounts for a browser session. Use a token for "
+                "your whole bank, or one with fewer accounts.",
             )
         return urlsafe_b64encode(text).decode()
 
     def opened(self, text: str, now_ms: int) -> Identity | None:
-        """Whose session it is; None if it has ended, or is not one that we sealed."""
+        """Decrypt a session cookie. Return None if it is invalid or has expired."""
         try:
             data = urlsafe_b64decode(text.encode())
             plain = self._seal.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None)
@@ -103,13 +116,15 @@ class Sessions:
         return identity if now_ms < identity.ends_ms else None
 
     def sealed_as(self, use: str, value: object) -> str:
-        """The text of another cookie, which is good for this use alone."""
+        """Encrypt `value` as a cookie that is valid only for the purpose `use`."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
         data = self._seal.encrypt(nonce, msgspec.msgpack.encode(value), use.encode())
         return urlsafe_b64encode(nonce + data).decode()
 
     def opened_as(self, use: str, text: str, kind: type[T]) -> T | None:
-        """What `sealed_as` sealed for this use; None if it is not ours."""
+        """Decrypt a cookie that `sealed_as` created for the purpose `use`. Return None if it is
+        invalid.
+        """
         try:
             data = urlsafe_b64decode(text.encode())
             plain = self._seal.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], use.encode())
@@ -118,7 +133,9 @@ class Sessions:
             return None
 
     def of(self, request: web.Request, now_ms: int) -> Identity | None:
-        """Who sends a request."""
+        """Return the identity in the request's session cookie, or None if there is no valid
+        session.
+        """
         text = request.cookies.get(SESSION)
         if text is None:
             return None
@@ -127,19 +144,24 @@ class Sessions:
         return self.opened(text, now_ms)
 
     def form_mark(self, browser: str) -> str:
-        """What a form of ours carries for the browser with this `FORM` cookie. Another site knows neither."""
+        """Return the CSRF token for the browser with this `FORM` cookie. Other sites know neither
+        value.
+        """
         return hmac.digest(self._form, browser.encode(), "sha256").hex()
 
     def is_ours(self, browser: str, mark: str) -> bool:
-        """Whether a form came from one of our pages in the same browser."""
+        """Return whether `mark` is the valid CSRF token for this browser."""
         return browser != "" and hmac.compare_digest(
             self.form_mark(browser).encode(), mark.encode()
         )
 
 
 def _packed(identity: Identity) -> bytes:
-    """The bytes that are sealed. With a long token they are compressed, and the token's parts as what their base64 stands for: directories
-    write a person's groups into it, which are much alike."""
+    """Serialize an identity for encryption.
+
+    If the result is too long for one cookie, base64-decode the token's parts and compress
+    everything. Long tokens usually list many similar group names, which compress well.
+    """
     whole = msgspec.msgpack.encode(identity)
     if len(whole) * 4 <= COOKIE_CHARACTERS_MAX * 3 - 4 * _SEAL_BYTES:
         return whole
@@ -156,7 +178,7 @@ def _unpacked(plain: bytes) -> Identity:
 
 
 def browser_of(request: web.Request) -> str:
-    """The random name that a browser got with its first page; a new one if it has none."""
+    """Return the browser's random id from its `FORM` cookie, or a new id if it has none."""
     return request.cookies.get(FORM) or secrets.token_urlsafe(16)
 
 
@@ -167,8 +189,9 @@ def set_cookie(
     lasts_s: int | None = None,
     follows_links: bool = False,
 ) -> None:
-    """Only for this very host, only over TLS, not for scripts, and never sent along from another site. `follows_links`: but for a link
-    that leads here from there."""
+    """Set a host-only, Secure, HttpOnly, SameSite=Strict cookie. With `follows_links`, use
+    SameSite=Lax so that links from other sites include it.
+    """
     rule = "Lax" if follows_links else "Strict"
     response.set_cookie(
         name, value, max_age=lasts_s, path="/", secure=True, httponly=True, samesite=rule
@@ -176,7 +199,7 @@ def set_cookie(
 
 
 def set_session(response: web.Response, text: str, lasts_s: int) -> None:
-    """Give a browser its session, in a second cookie as far as it does not fit into one."""
+    """Set the session cookie, splitting it in two if it is too long for one."""
     if len(text) <= COOKIE_CHARACTERS_MAX:
         set_cookie(response, SESSION, text, lasts_s)
         return
@@ -185,5 +208,7 @@ def set_session(response: web.Response, text: str, lasts_s: int) -> None:
 
 
 def drop_cookie(response: web.Response, name: str) -> None:
-    """Browsers ignore a `__Host-` cookie that comes without its attributes, also when it is to go."""
+    """Delete a cookie. Browsers ignore the deletion of a `__Host-` cookie unless it repeats the
+    attributes.
+    """
     response.del_cookie(name, path="/", secure=True, httponly=True, samesite="Strict")

@@ -1,4 +1,4 @@
-"""A statement that proves itself, for any period that is over: the file, and before it the page that has its proofs made."""
+"""Statements with proofs for past periods: the page that requests the proofs, and the download."""
 
 import asyncio
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ from tallystick.services.books.web.sessions import FORM
 
 @dataclass(frozen=True, slots=True)
 class Proofs:
-    """How far the proofs of a period are."""
+    """Progress of proof generation for a period."""
 
     first: int
     last: int
@@ -31,7 +31,7 @@ class Proofs:
 
 
 async def shown(visit: Visit) -> web.StreamResponse:
-    """Whether the proofs are there, how far they are, or how to have them made."""
+    """Render the status of a period's proofs: ready, in progress or not yet requested."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     as_of, proofs = await visit.ask(_proofs, account, period, visit)
     path = f"/accounts/{account.hex()}/statement"
@@ -47,24 +47,24 @@ def _proofs(
 
 
 async def wished(visit: Visit) -> web.StreamResponse:
-    """Somebody wants the proofs."""
+    """Queue proof generation for the period, then redirect to the status page."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     said = await visit.request.post()
     if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), str(said.get("mark"))):
         raise Refused(
-            RejectReason.FORBIDDEN, "This form was open for long, or did not come from this page."
+            RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
     _, proofs = await visit.ask(_proofs, account, period, visit)
     await visit.ask(own_account, account)
     database = visit.pages.books.database
     wish = await database.keep(add_wish, account, proofs.first, proofs.last)
-    if wish.why:  # he has read it
+    if wish.why:  # the user has seen the earlier failure, so retry
         await database.keep(add_wish, account, proofs.first, proofs.last)
     return web.Response(status=303, headers={hdrs.LOCATION: visit.request.path_qs})
 
 
 async def file(visit: Visit) -> web.StreamResponse:
-    """The statement with its proofs."""
+    """Send the statement with its proofs as a download."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     _, proofs = await visit.ask(_proofs, account, period, visit)
     with visit.request.app[PROVING].of(visit.viewer.name, 1):

@@ -1,4 +1,6 @@
-"""A supervisor's first screen: one sentence that says whether the network is well, then its members, the value paid, and the banks."""
+"""Supervision page: a one-line summary of network health, then the validators, the value settled
+and each bank's activity.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -33,44 +35,48 @@ from tallystick.services.books.web.request_context import Visit
 
 @dataclass(frozen=True, slots=True)
 class Supervision:
-    """The whole screen, from one state of the books."""
+    """Data for the supervision page, read from one database snapshot."""
 
     members: tuple[VotingMember, ...]
-    """Members in trouble come first."""
+    """Unhealthy validators come first."""
     alarms: tuple[OpenAlarm, ...]
     agreed_height: int | None
-    """The newest block up to which balances were compared with the members' own and agreed; None: not yet."""
+    """The latest block at which balances were reconciled with the validators; None if they have not
+    been yet.
+    """
     codes: tuple[str, ...]
     asset: str
     quarters: tuple[Quarter, ...]
     hours: tuple[int, int]
-    """Of the chart: those in which something settled."""
+    """Time range of the chart: the hours in which payments settled."""
     flows: tuple[Flow, ...]
     positions: Mapping[tuple[int, str], Position]
-    """What each bank holds in all, by bank and asset."""
+    """Each bank's total balance, by bank and asset."""
     supplies: tuple[Supply, ...]
 
     @property
     def up(self) -> int | None:
-        """How many members take part; None while not all of them were asked."""
+        """The number of validators that are online; None until all have been checked."""
         if any(member.state is MemberState.UNKNOWN for member in self.members):
             return None
         return sum(member.is_up for member in self.members)
 
     def total(self, asset: Asset) -> int:
-        """What all banks paid in an asset on this day."""
+        """Return the total that all banks paid in `asset` on this day."""
         return sum(flow.out_minor for flow in self.flows if flow.asset == asset)
 
 
 async def overview(visit: Visit) -> web.StreamResponse:
-    """The network on a day: today, unless the address names another."""
+    """Render the supervision page for the selected day (today by default)."""
     day = visit.day
     newest, screen = await visit.ask_of(day, supervision, day, visit.field("asset").upper())
     return visit.page("supervision.html", newest, screen=screen, day=day)
 
 
 def supervision(look: Look, viewer: Viewer, day: Day, asset: str) -> Supervision:
-    """The screen. `asset`: whose value is charted; empty or unknown: the one with the most payments on this day."""
+    """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
+    use the asset with the day's most payments.
+    """
     found, following = flows(look, viewer, day.from_ms, day.to_ms), progress(look.connection)
     codes = asset_codes(look)
     if asset not in codes:
@@ -92,5 +98,5 @@ def supervision(look: Look, viewer: Viewer, day: Day, asset: str) -> Supervision
 
 
 def _well(member: VotingMember) -> tuple[bool, int]:
-    """Sort key: members in trouble come first."""
+    """Return a sort key that puts unhealthy validators first."""
     return member.is_up, member.answered_ms or 0

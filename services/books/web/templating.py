@@ -1,7 +1,7 @@
-"""Templates become answers: the whole page, or for a page that renews itself only the part that has changed.
+"""Renders Jinja templates as full pages, or as partial updates for pages that refresh themselves.
 
-Decided here: what every template knows, the headers of every page, and how files are named so that browsers may keep them. Not here:
-what a page shows.
+Also defines the template globals, the security headers and the content-hashed URLs that let
+browsers cache static files.
 """
 
 import gzip
@@ -26,9 +26,11 @@ from tallystick.wallet.core.change_description import SPAN, score, score_rule
 
 HERE: Final = Path(__file__).parent
 LATE_MS: Final = 10_000
-"""Books that are further behind say so: an idle network makes a block each second."""
+"""Lag above which pages show a warning. Even an idle network produces a block every second."""
 SEEN: Final = "Books-Seen"
-"""What a page that renews itself shows already; `busy` while its reader has his hands on it."""
+"""Request header with a hash of the content that the page already shows, or `busy` while the user
+is interacting with it.
+"""
 BUSY: Final = "busy"
 
 POLICY: Final = (
@@ -56,26 +58,26 @@ KINDS: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Tab:
-    """One of the pages that the head of each page leads to."""
+    """A link in the main navigation."""
 
     path: str
     name: str
 
 
 def span(rule: int) -> str:
-    """What the limit of an AML rule is about, such as `within 24 hours`."""
+    """Return a label for what an AML rule limits, such as `within 24 hours`."""
     return SPAN.get(rule, f"by rule R{rule:02}")
 
 
 class _Decimals(dict[str, int]):
-    """Asset code → decimal places, also of assets that were added since genesis."""
+    """Decimal places by asset code, including assets added after genesis."""
 
     def __missing__(self, code: str) -> int:
         return decimals_of(code)
 
 
 class Statics:
-    """The files that pages load, each under an address that changes with its bytes."""
+    """Serves static files from memory, at URLs that include a hash of their content."""
 
     def __init__(self) -> None:
         files = sorted((HERE / "static").iterdir())
@@ -85,7 +87,7 @@ class Statics:
         self._packed = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
 
     def _with_marks(self, style: bytes) -> bytes:
-        """Our style sheet, which names the fonts by their full addresses."""
+        """Add content hashes to the font URLs in the stylesheet."""
         for name in self._files:
             if name.endswith(".woff2"):
                 style = style.replace(name.encode(), f"{name}?{self._marks[name]}".encode())
@@ -95,7 +97,9 @@ class Statics:
         return f"/static/{name}?{self._marks[name]}"
 
     async def answer(self, request: web.Request) -> web.Response:
-        """A file, which a browser that asked by its full address need never ask for again."""
+        """Serve a static file. It may be cached indefinitely if the URL has the current content
+        hash.
+        """
         name = request.match_info["name"]
         if name not in self._files:
             raise web.HTTPNotFound
@@ -113,7 +117,7 @@ class Statics:
 
 
 class Rendering:
-    """The templates of one network's pages."""
+    """Template renderer for one network's web pages."""
 
     def __init__(self, genesis: Genesis, zone: Zone, sessions: Sessions) -> None:
         self.statics = Statics()
@@ -164,8 +168,11 @@ class Rendering:
         status: int = 200,
         **values: object,
     ) -> web.Response:
-        """A page of the template `name`. One that has a block `live` asks for news of itself, and gets the line about the height and what
-        has changed."""
+        """Render the template `name`.
+
+        A template with a `live` block polls for updates. A poll receives only the status line and,
+        if it has changed, that block.
+        """
         template = self._environment.get_template(name)
         browser = browser_of(request)
         today = self._zone.day_of(now_ms)
@@ -196,7 +203,9 @@ class Rendering:
         return response
 
     def _news(self, request: web.Request, live: str, known: dict[str, object]) -> str:
-        """The line about the height, and the changed part unless its reader has it already or is busy with it."""
+        """Render a poll response: the status line, plus the `live` block unless it is unchanged or
+        the user is interacting with it.
+        """
         shown = request.headers.get(SEEN, "")
         if shown == BUSY:
             known["seen"] = ""
@@ -216,7 +225,7 @@ class Rendering:
 
 
 def tabs_of(identity: Identity) -> tuple[Tab, ...]:
-    """Where somebody may go, as `Viewer` alone says. The first is his first screen."""
+    """Return the navigation tabs that the user has access to. The first is the home page."""
     viewer = identity.viewer
     first: tuple[Tab, ...]
     if viewer.everything:

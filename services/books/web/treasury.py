@@ -1,4 +1,7 @@
-"""A treasurer's first screen: can I pay, and who paid me? Of a bank it shows the own account, of any other account the same."""
+"""Treasury page: an account's available funds, recent activity and rejected payments.
+
+It is the home page for a bank's root account, and also the overview of any other account.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -49,7 +52,7 @@ LINES_OF_CAUSE: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class AssetDay:
-    """Today's totals of one asset in the account, and its limit."""
+    """An account's totals and limit usage in one asset for one day."""
 
     totals: Totals
     lowest_ms: int | None
@@ -62,19 +65,23 @@ class AssetDay:
 
     @property
     def payable_minor(self) -> int:
-        """The largest payment that would settle now: the balance, or what the limit still allows if that is less."""
+        """The largest payment that would settle now: the lesser of the balance and the remaining
+        limit.
+        """
         held = self.totals.closing_minor
         return held if self.usage is None else min(held, self.usage.headroom_minor)
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """Rejected payments with the same reason: the page gives its advice once for all of them."""
+    """A group of payments rejected for the same reason. The page shows the advice once per
+    group.
+    """
 
     reason: RejectReason | None
     status: EntryStatus
     shown: tuple[tuple[Line, KnownPayment | None], ...]
-    """The newest ones, each with what was paid in its place."""
+    """The newest payments in the group, each with its resubmission, if any."""
     more: int
     is_partial: bool
     """True if the search stopped early, so that `more` is a lower bound."""
@@ -82,23 +89,25 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class Treasury:
-    """The whole screen, from one state of the books."""
+    """Data for the treasury page, read from one database snapshot."""
 
     account: Party
     is_banks_own: bool
     assets: tuple[AssetDay, ...]
     positions: Mapping[str, Position]
-    """What the whole bank holds, by asset; empty for a customer's account."""
+    """The bank's total balance by asset; empty for a customer account."""
     charted: Asset | None
     curve: tuple[Point, ...]
     hours: tuple[int, int]
-    """Of the chart: those in which something happened."""
+    """Time range of the chart: the hours with activity."""
     lines: tuple[Line, ...]
     rejected: tuple[Cause, ...]
 
 
 async def overview(visit: Visit) -> web.StreamResponse:
-    """The bank's own account, or the first of those that the token names."""
+    """Render the treasury page for the bank's root account, or for the first account in the user's
+    token.
+    """
     viewer = visit.viewer
     if viewer.bank is None:
         if not viewer.accounts:
@@ -108,7 +117,7 @@ async def overview(visit: Visit) -> web.StreamResponse:
 
 
 def _own_account(genesis: Genesis, bank: int | None) -> bytes:
-    """Return the bank's root account; empty for None."""
+    """Return the bank's root account, or empty bytes if `bank` is None."""
     return b"" if bank is None else account_id(_chain(genesis), ParticipantId(bank), 0)
 
 
@@ -118,7 +127,7 @@ def _chain(genesis: Genesis) -> int:
 
 
 async def account(visit: Visit) -> web.StreamResponse:
-    """Any account that he may see."""
+    """Render the treasury page for the account in the URL, if the user may see it."""
     return await _shown(visit, parse_account(visit.request.match_info["account"]))
 
 
@@ -130,7 +139,9 @@ async def _shown(visit: Visit, account_: bytes) -> web.StreamResponse:
 
 
 def treasury(look: Look, viewer: Viewer, account_: bytes, asset: str, day: Day) -> Treasury:
-    """The screen of an account on a day. `asset`: which one is charted; empty or unknown: the one that moved most often."""
+    """Load the treasury page's data for an account and day. `asset` selects the chart; if it is
+    empty or unknown, use the asset with the most payments.
+    """
     height = look.as_of.height
     today = between(look, day.from_ms, day.to_ms)
     party = _party(look, viewer, account_)
@@ -172,27 +183,31 @@ def treasury(look: Look, viewer: Viewer, account_: bytes, asset: str, day: Day) 
 
 
 def _party(look: Look, viewer: Viewer, account_: bytes) -> Party:
-    """The account with its bank, if he may see it."""
+    """Return the account and its bank. Raise `Refused` if the viewer may not see it."""
     number = own_account(look, viewer, account_)
     return parties(look, [number])[number]
 
 
 def _charted(days: tuple[AssetDay, ...], asset: str) -> Asset | None:
-    """The asset that was asked for, else the one with the most payments today."""
+    """Return the asset to chart: the requested one, or else the one with the day's most
+    payments.
+    """
     named = [each.asset for each in days if each.asset.code == asset]
     busiest = max(days, key=lambda each: each.totals.payments, default=None)
     return named[0] if named else None if busiest is None else busiest.asset
 
 
 def _time_of_lowest(look: Look, viewer: Viewer, totals: Totals) -> int | None:
-    """When the day's lowest balance was reached; None if the day began with it."""
+    """Return the time of the day's lowest balance, or None if that was the opening balance."""
     if totals.lowest_at is None:
         return None
     return payment(look, viewer, totals.lowest_at).time_ms
 
 
 def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tuple[Cause, ...]:
-    """What the account tried to pay since then and could not, by reason, the newest first."""
+    """Return the account's rejected and expired payments since `since_ms`, grouped by reason,
+    newest first.
+    """
     pages: dict[EntryStatus, Page[Line]] = {
         status: history(look, viewer, account_, Wanted(status=status, from_ms=since_ms))
         for status in (Status.REJECTED, Status.EXPIRED)

@@ -87,7 +87,7 @@ async def test_a_counterparty_is_an_account_or_a_banks_name(alice, day):
     with_bob = await alice.history(limit=99, counterparty=day.bob.account)
     assert {each.counterparty for each in with_bob} == {day.bob.account}
     assert await alice.history(limit=99, counterparty="birch & sons <bank>") == with_birch
-    with pytest.raises(NotTaken, match=r"neither an account .* nor a bank, such as .*Birch"):
+    with pytest.raises(NotTaken, match=r"neither an account .* nor a bank name such as .*Birch"):
         await alice.history(counterparty="no such bank")
 
 
@@ -121,7 +121,7 @@ async def test_a_statement_is_saved_whole(alice, tmp_path):
     assert {
         line["asset"] for line in json.loads((tmp_path / "year.json").read_text())["lines"]
     } == {"EUR"}
-    with pytest.raises(BadFile, match="ends in") as refused:
+    with pytest.raises(BadFile, match="must end in") as refused:
         await alice.save_statement(tmp_path / "year.pdf", "2026")
     assert "year.xlsx" in refused.value.hint
     assert sorted(path.name for path in tmp_path.glob("*year*")) == ["year.csv", "year.json"]
@@ -130,7 +130,7 @@ async def test_a_statement_is_saved_whole(alice, tmp_path):
 async def test_a_statement_is_saved_for_spreadsheets(alice, tmp_path):
     await alice.save_statement(tmp_path / "year.xlsx", "2026")
     ((head, *rows),) = sheets_in((tmp_path / "year.xlsx").read_bytes())
-    assert head[:5] == ["Entry", "Time", "From or to", "From or to bank", "Reference"]
+    assert head[:5] == ["Entry", "Time", "Counterparty", "Counterparty bank", "Reference"]
     assert any("5000.01" in row for row in rows)
     german = {"period": "2026", "decimal": "comma"}
     await alice.books.save(alice.account, german, tmp_path / "year.csv")
@@ -140,7 +140,7 @@ async def test_a_statement_is_saved_for_spreadsheets(alice, tmp_path):
 
 
 async def test_a_period_before_the_network_has_no_proofs_and_says_why(alice):
-    with pytest.raises(NotTaken, match="The network made no block in 2025-11"):
+    with pytest.raises(NotTaken, match="The network produced no blocks in 2025-11"):
         await alice.proven_statement("2025-11")
 
 
@@ -220,10 +220,10 @@ async def test_books_that_nobody_runs_are_named(stage, day):
     wallet = Wallet(network_of(stage, port=1), None, day.alice.account, "x", patience=QUICK)
     with pytest.raises(Unreachable):
         await wallet.history()
-    with pytest.raises(Unreachable, match="The books do not answer"):
+    with pytest.raises(Unreachable, match="The books service did not respond"):
         await anext(wallet.incoming())
     without = NetworkFile("town", stage.town.genesis, ())
-    with pytest.raises(BadFile, match="names no books"):
+    with pytest.raises(BadFile, match="lists no books service"):
         await Wallet(without, None, day.alice.account).history()
 
 

@@ -1,5 +1,5 @@
-/* Brings a payment request from the link to its page. It stands behind the #, which browsers keep to themselves: so it is in no server's log.
-   Whoever has to sign in first finds it again in the same tab. */
+/* Submits the payment request in a link's URL fragment. Browsers never send the fragment, so the request appears in no server log.
+   If the user must sign in first, the request is kept in the tab's session storage. */
 (() => {
   "use strict";
 

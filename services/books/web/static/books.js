@@ -1,22 +1,22 @@
-/* What the pages do beyond plain HTML: charts drawn from the tables below them, and care when a part of the page is renewed. */
+/* Progressive enhancement: draws charts from their data tables, and keeps live refreshes from interrupting the user. */
 (() => {
   "use strict";
 
   const css = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
   const charts = new Set();
 
-  /* A table's rows as [x in seconds], [y], and the cells' own text, which alone is exact. */
+  /* Read a table's x values (in seconds), y values and cell text. Only the text is exact. */
   function figuresOf(table, from) {
     const rows = [...table.tBodies[0].rows];
     return {
-      // What was before the first hour that is shown counts as its beginning.
+      // Clamp earlier points to the start of the visible range.
       xs: rows.map((row) => Math.max(from, Number(row.querySelector("[data-x]").dataset.x) / 1000)),
       ys: rows.map((row) => Number(row.querySelector("[data-y]").dataset.y)),
       says: rows.map((row) => [...row.cells].map((cell) => cell.textContent.trim()).join(": ")),
     };
   }
 
-  /* Bars stand on zero. A balance far above zero would be a flat line, so its scale begins below the lowest one. */
+  /* Return the y range. Bars start at zero. A balance far above zero would look flat, so its axis starts just below the minimum. */
   function heights(low, high, bars) {
     const room = (high - low || high || 1) * 0.15;
     return [bars || low < (high - low) * 2 ? Math.min(0, low) : low - room, high + room];
@@ -32,7 +32,7 @@
     const axis = { stroke: css("--soft"), font: "12px IBM Plex Sans, sans-serif", ticks: { show: false } };
     const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 4 });
     const unseen = { show: false };
-    // A bar is as wide as the time that it sums up, however few bars there are.
+    // Each bar is as wide as the interval that it covers, regardless of the number of bars.
     const wide = { unit: 1, values: () => [Number(place.dataset.span) * 0.9] };
     const spans = { x0: { unit: 1, values: () => xs }, size: wide };
     const options = {
@@ -76,7 +76,7 @@
     for (const { place, chart } of charts) chart.setSize({ width: place.clientWidth - 16, height: place.clientHeight });
   }
 
-  /* Nothing is renewed under somebody's hands: while he selects text of that part, or has a control of it in focus. */
+  /* The live region is not refreshed while it has the focus or contains selected text. */
   function isBusy() {
     const live = document.getElementById("live");
     const selected = getSelection();

@@ -1,4 +1,4 @@
-/* Has the wallet in this browser sign the payment or the decision that the page shows (EIP-712), and sends the form with the signature. */
+/* Asks the browser wallet to sign the payment or decision on this page (EIP-712), then submits the form with the signature. */
 (() => {
   "use strict";
 
@@ -13,7 +13,7 @@
   }
   say("");
 
-  /* Wallets sign only for the chain that they are on. One that does not know ours says so itself. */
+  /* Wallets sign only for their active chain. Switching fails with error 4902 if the wallet does not know this one. */
   async function choose(chainId) {
     if (await wallet.request({ method: "eth_chainId" }) === chainId) return;
     await wallet.request({ method: "wallet_switchEthereumChain", params: [{ chainId }] });
@@ -25,19 +25,19 @@
     const button = form.querySelector("button");
     button.disabled = true;
     try {
-      say("Look at your wallet.");
+      say("Confirm the request in your wallet.");
       const [address] = await wallet.request({ method: "eth_requestAccounts" });
       await choose(form.dataset.chain);
       form.elements.signature.value = await wallet.request({
         method: "eth_signTypedData_v4",
         params: [address, form.dataset.typed],
       });
-      say("Signed. It is on its way.");
+      say("Signed. Submitting…");
       form.requestSubmit();
     } catch (error) {
       const unknown = error && error.code === 4902;
       say(unknown
-        ? `Your wallet does not know this network. Add it there: chain id ${Number(form.dataset.chain)}, and the address of the bank’s tallystick web3 run.`
+        ? `Your wallet does not know this network. Add it with chain ID ${Number(form.dataset.chain)} and the RPC URL of your bank’s “tallystick web3 run” service.`
         : `Nothing was signed: ${(error && error.message) || error}`);
       button.disabled = false;
     }

@@ -42,7 +42,7 @@ def test_why_was_this_one_refused(stage: BooksStage, day: Everyday) -> None:
     path = f"/v1/accounts/{day.alice.account.hex()}/history?reason=ROLLING_TOTAL"
     line, *_ = stage.get(path, stage.bank(day.alice)).document["lines"]
     assert (line["status"], line["reason"]) == ("rejected", "ROLLING_TOTAL")
-    assert line["advice"].startswith("Above the limit for 24 hours. Wait until")
+    assert line["advice"].startswith("24-hour limit exceeded. Wait until")
     assert [(each["rule"], each["decision"]) for each in line["findings"]][-1] == ("R04", "HOLD")
 
 
@@ -111,18 +111,21 @@ def test_whom_one_may_ask_for(stage: BooksStage, day: Everyday) -> None:
 @pytest.mark.parametrize(
     ("query", "sentence"),
     [
-        ("before=now", "A place is a height and an index, such as 48210-17."),
-        ("befor=48210-17", "There is no parameter 'befor' here"),
-        ("limit=0", "limit is 0, not 1 to 200."),
-        ("limit=ten", "limit is a whole number"),
-        ("order=up", "order is newest or oldest."),
-        ("since=yesterday", "since is a day such as 2026-12-23"),
-        ("since=2026-13-01", "since is a day such as 2026-12-23"),
-        ("asset=XAU", "There is no asset 'XAU' on this network"),
-        ("status=done", "status is one of settled, rejected"),
-        ("reason=BAD_LUCK", "reason is one of "),
-        ("other=alice", "other, unless it is a bank's number, is an account of 40 hex digits."),
-        ("limit=1&limit=2", "limit stands twice"),
+        ("before=now", "Invalid position. Use a block height and an index, such as 48210-17."),
+        ("befor=48210-17", "Unknown parameter 'befor'"),
+        ("limit=0", "limit must be between 1 and 200, not 0."),
+        ("limit=ten", "limit must be a whole number"),
+        ("order=up", "order must be newest or oldest."),
+        ("since=yesterday", "since must be a date such as 2026-12-23"),
+        ("since=2026-13-01", "since must be a date such as 2026-12-23"),
+        ("asset=XAU", "Unknown asset 'XAU'"),
+        ("status=done", "status must be one of settled, rejected"),
+        ("reason=BAD_LUCK", "reason must be one of "),
+        (
+            "other=alice",
+            "other, unless it is a bank number, must be an account id of 40 hex digits.",
+        ),
+        ("limit=1&limit=2", "limit appears more than once"),
     ],
 )
 def test_a_wrong_question_is_answered_with_what_was_meant(

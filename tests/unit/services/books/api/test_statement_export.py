@@ -91,11 +91,11 @@ def test_the_file_has_a_name_that_is_safe_everywhere(stage: BooksStage, day: Eve
 @pytest.mark.parametrize(
     ("query", "sentence"),
     [
-        ("?format=xls", "format is one of json, csv, jsonl, xlsx."),
+        ("?format=xls", "format must be one of json, csv, jsonl, xlsx."),
         ("?period=2026-13", "The period must be a year, a month or a day"),
-        ("?period=2026&since=2026-01-01", "Name the period once"),
-        ("?since=2026-01-02&until=2026-01-01", "until is before since."),
-        ("?first_height=5&last_height=3", "A statement goes from a block to a later one."),
+        ("?period=2026&since=2026-01-01", "Specify the period in only one way"),
+        ("?since=2026-01-02&until=2026-01-01", "until must not be earlier than since."),
+        ("?first_height=5&last_height=3", "Invalid block range"),
     ],
 )
 def test_a_wrong_period_is_named(
@@ -131,7 +131,10 @@ def test_statements_at_once_are_bounded(
 ) -> None:
     monkeypatch.setattr(bounds, "EXPORTS_PER_PRINCIPAL_MAX", 1)
     room = table_export.new_room()
-    with room.of("token:tester", 1), pytest.raises(Exception, match="Ask again when one has ended"):
+    with (
+        room.of("token:tester", 1),
+        pytest.raises(Exception, match="Try again when one has finished"),
+    ):
         room.of("token:tester", 1).__enter__()
 
 

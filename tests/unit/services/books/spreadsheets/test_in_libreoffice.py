@@ -55,7 +55,7 @@ def test_a_statement_opens_with_german_settings(
     reference, amount, time, account = (
         at[each]
         for each in (
-            ("Reference", "Amount of the payment", "Time", "Account")
+            ("Reference", "Payment amount", "Time", "Account")
             if form == "xlsx"
             else ("reference", "payment_amount", "time", "account")
         )

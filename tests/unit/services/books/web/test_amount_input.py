@@ -43,11 +43,11 @@ def test_a_search_knows_each_amount_that_a_text_may_mean(
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("1.250", r"may mean 1250 or 1\.250: write all decimals, such as 1250\.00"),
-        ("12,345 €", r"may mean 12345 or 12\.345"),
-        ("-5", "is not an amount of EUR such as 1250.75"),
-        ("5 USD", "is not an amount of EUR"),
-        ("12,345,6", "is not an amount"),
+        ("1.250", r"could mean 1250 or 1\.250\. Enter all decimal places, such as 1250\.00"),
+        ("12,345 €", r"could mean 12345 or 12\.345"),
+        ("-5", "is not a valid EUR amount. Enter an amount such as 1250.75"),
+        ("5 USD", "is not a valid EUR amount"),
+        ("12,345,6", "is not a valid EUR amount"),
     ],
 )
 def test_what_is_to_be_paid_is_one_amount_or_a_sentence(text: str, sentence: str) -> None:

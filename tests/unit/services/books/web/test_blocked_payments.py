@@ -55,7 +55,7 @@ def test_a_supervisor_narrows_by_rule_and_by_the_payers_bank(
 ) -> None:
     page = office.supervisor.open(f"/compliance?{query}")
     assert office.listed(page) == wanted
-    assert "8 payments were stopped by a rule" in page.text
+    assert "8 payments blocked by a rule" in page.text
 
 
 def test_every_reason_of_a_rule_can_be_chosen() -> None:
@@ -64,7 +64,7 @@ def test_every_reason_of_a_rule_can_be_chosen() -> None:
 
 def test_the_form_and_the_other_days_keep_what_was_chosen(office: Office) -> None:
     page = office.supervisor.open(f"/compliance?reason={CAP}&bank={CEDAR}")
-    assert "No stopped payment of this day fits these filters." in page.text
+    assert "No blocked payments match these filters." in page.text
     assert f'value="{CAP}" selected' in page.html
     assert f'value="{CEDAR}" selected' in page.html
     assert page.links(f"/compliance?reason={CAP}&bank={CEDAR}&day=")
@@ -84,11 +84,11 @@ def test_no_filter_shows_what_is_not_the_viewers_to_see(office: Office) -> None:
 @pytest.mark.parametrize(
     ("query", "sentence"),
     [
-        ("reason=<b>x", "No rule gives the reason '<b>x'."),
-        ("reason=INSUFFICIENT_FUNDS", "No rule gives the reason 'INSUFFICIENT_FUNDS'."),
-        ("bank=<b>x", "There is no bank '<b>x'."),
-        ("rule=R01", "There is no filter 'rule' here"),
-        ("after=<b>x", "That filter was left out."),
+        ("reason=<b>x", "Unknown rule reason '<b>x'."),
+        ("reason=INSUFFICIENT_FUNDS", "Unknown rule reason 'INSUFFICIENT_FUNDS'."),
+        ("bank=<b>x", "Unknown bank '<b>x'."),
+        ("rule=R01", "Unknown filter 'rule'"),
+        ("after=<b>x", "This filter was ignored."),
     ],
 )
 def test_a_filter_that_cannot_be_read_is_named_and_left_out(

@@ -51,7 +51,7 @@ def test_accounts_and_changes_of_rules_leave_as_they_were_on_a_day(
     assert alice["USD"] == "29984.99"
     assert rows_of(treasurer.download("/rules/file?format=csv")) == []
     ((head,),) = sheets_in(treasurer.download("/rules/file"))
-    assert head[5:7] == ["Before", "Since then"]
+    assert head[5:7] == ["Before", "After"]
 
 
 def test_a_statement_for_people_has_a_byte_order_mark_and_dates(

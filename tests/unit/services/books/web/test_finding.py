@@ -85,7 +85,7 @@ def test_a_search_for_parts_says_how_far_it_came_and_goes_on(clerk, office, monk
     monkeypatch.setattr(partial_search, "PAGES", 1)
     monkeypatch.setattr(partial_search, "LIMIT_MAX", len(PAID) - 1)
     page = clerk.open("/search?q=Miete")
-    assert "were looked for back to 5 Jan 2026" in page.text
+    assert "Only payments since 5 Jan 2026" in page.text
     (further,) = page.links("/search?")
     assert clerk.open(further).links("/payments/") == [office.pages[0]]
 
@@ -93,17 +93,17 @@ def test_a_search_for_parts_says_how_far_it_came_and_goes_on(clerk, office, monk
 def test_a_rejected_payment_says_that_it_was_paid_since(clerk, office):
     for rejected in (office.pages[3], office.pages[5]):
         page = clerk.open(rejected)
-        assert "Paid since. 50.00 EUR" in page.text
-        assert "What to do now" not in page.text
+        assert "Resent and settled. 50.00 EUR" in page.text
+        assert "Next step:" not in page.text
         assert office.pages[6] in page.links("/payments/")
-    assert "What to do now" in clerk.open(office.pages[4]).text
+    assert "Next step:" in clerk.open(office.pages[4]).text
     treasury = clerk.open(f"/accounts/{office.alice.account.hex()}?day=2026-01-05")
-    assert treasury.text.count("Paid since") == 2
+    assert treasury.text.count("Resent and settled") == 2
 
 
 def test_a_payment_whose_id_was_taken_leads_to_the_first_one(clerk, office):
     page = clerk.open(office.pages[7])
-    assert "The first payment with this id has settled. 30.00 EUR" in page.text
+    assert "The original payment with this ID has settled. 30.00 EUR" in page.text
     assert office.pages[2] in page.links("/payments/")
 
 
@@ -119,7 +119,7 @@ def test_later_attempts_follow_from_any_attempt():
 def test_a_list_shows_what_it_had_when_a_day_ended(clerk, office):
     assert office.pages[0] in clerk.open("/payments?day=2026-01-05").links("/payments/")
     before = clerk.open("/payments?day=4.1.2026")
-    assert "No payment fits these filters" in before.text
+    assert "No payments match these filters" in before.text
     assert 'value="2026-01-04"' in before.html
 
 

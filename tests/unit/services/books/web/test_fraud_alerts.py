@@ -94,11 +94,11 @@ def judge(visitor, name, fraud, **more):
 
 def test_the_list_has_each_payers_payments_together_and_yesterdays_too(officer):
     page = officer.open("/compliance")
-    assert "2 payments wait for a decision; 6 payments look odd to the model" in page.text
+    assert "2 payments held for review; 6 open fraud alerts" in page.text
     assert scores(page) == [76, 87, 75, 80, 93, 91]
     assert f"<li>{NEW_PAYEES}</li>" in section(page).html
     assert page.html.count(GATHERS) == 1  # of the one payee who is the bank's own
-    assert "Fraud score 12 % : one ordinary payment in 3 looks as odd" in page.text
+    assert "Fraud score 12 % : 1 in 3 legitimate payments scores this high" in page.text
 
 
 def test_a_verdict_moves_a_payment_behind_the_open_ones_and_can_be_changed(stage, officer):
@@ -106,19 +106,19 @@ def test_a_verdict_moves_a_payment_behind_the_open_ones_and_can_be_changed(stage
     assert (answer.status, answer.headers["location"]) == (303, "/compliance#noticed")
     page = officer.open("/compliance")
     assert scores(page) == [87, 75, 80, 93, 91, 76]
-    assert "5 payments look odd" in page.text
+    assert "5 open fraud alerts" in page.text
     assert re.search(r"Fraud <anna>, [\d:]+ Change to “Not fraud”", page.text)
     before = officer.open("/compliance?day=2026-01-05")
-    assert "1 payment looks odd" in before.text
+    assert "1 open fraud alert" in before.text
     judge(officer, "yesterday", "no")
     assert kept(stage) == [(STORY.place("yesterday").position, ALDER, False)]
-    assert "Earlier verdicts (1) Fraud <anna>" in officer.open("/compliance").text
+    assert "Previous dispositions (1) Fraud <anna>" in officer.open("/compliance").text
 
 
 def test_a_long_list_leads_on_to_the_earlier_ones(officer, monkeypatch):
     monkeypatch.setattr(fraud_alerts, "OPEN_MAX", 4)
     page = officer.open("/compliance")
-    assert "4+ payments look odd" in page.text
+    assert "4+ open fraud alerts" in page.text
     (on,) = section(page).links("/compliance")
     assert scores(officer.open(on.partition("#")[0])) == [76, 87]
 
@@ -171,7 +171,7 @@ def test_what_the_rule_on_scores_saw_is_never_written_as_money(tmp_path):
         texts = [reader.open(path).text for path in paths]
     assert "R28 Hold no score 80 %" in texts[0]
     for text in texts:
-        assert "No service has given a fraud score" in text
+        assert "No fraud score was provided" in text
         assert not re.search(r"\b(100\.01|80\.00)\b", text)
 
 
@@ -190,11 +190,11 @@ def test_where_no_service_ever_ran_the_page_says_nothing_of_one(stage, officer):
 @pytest.mark.parametrize(
     ("health", "words", "warns"),
     [
-        ({}, "The approved model 553590e1acd1 counts.", False),
+        ({}, "Scored by the approved model 553590e1acd1", False),
         ({"is_approved": False, "shadow": "9c" * 32}, "No trained model is approved", False),
         ({"is_score_drift": True, "odd_per_mille": 87}, "1,000 payments, 87 score 50 %", True),
-        ({"drifted": (Drifted("a", "the amounts", 40),)}, "Changed most: the amounts.", True),
-        ({"ago_ms": 61_000}, "has been silent since", True),
+        ({"drifted": (Drifted("a", "the amounts", 40),)}, "Largest changes: the amounts.", True),
+        ({"ago_ms": 61_000}, "has not reported since", True),
         ({"height": 3}, "is far behind", True),
     ],
 )
@@ -214,7 +214,7 @@ def test_only_a_case_with_a_high_notice_asks_about_fraud_in_its_decision(officer
     assert (scores(low), 'type="radio"' in low.html) == ([12], False)
     root = STORY.town.root(ALDER).account.hex()
     slip = officer.send(CASE, account=root, verdict="let-go", fraud="yes")
-    assert (slip.status, "You call it fraud" in slip.text) == (400, True)
+    assert (slip.status, "that you marked as fraud" in slip.text) == (400, True)
 
 
 @pytest.mark.parametrize(

@@ -64,10 +64,10 @@ def test_the_list_of_work_leads_to_the_case(officer: Visitor, town: WaitingTown)
     digest = town.began["waits"].digest.hex()
     page = officer.open("/compliance")
     assert f'href="/waiting/{digest}"' in page.html
-    assert "1 payment waits for a decision" in page.text
+    assert "1 payment held for review" in page.text
     case = officer.open(f"/waiting/{digest}")
-    assert "One payment may be at most 5,000.00 USD" in case.text
-    assert "Let it go" in case.text
+    assert "The per-payment limit is 5,000.00 USD" in case.text
+    assert 'value="let-go">Release<' in case.html
 
 
 def test_a_payment_that_was_let_go_is_not_said_to_wait_any_more(
@@ -76,16 +76,16 @@ def test_a_payment_that_was_let_go_is_not_said_to_wait_any_more(
     """Whoever reads that nothing has been paid yet would pay again."""
     over, waits = (town.began[name] for name in ("released", "waits"))
     page = officer.open(f"/search?q={over.id.hex()}")
-    assert ("Settled" in page.text, "Waited at first" in page.text) == (True, True)
-    assert "Waits for a decision" not in page.text
+    assert ("Settled" in page.text, "Previously held" in page.text) == (True, True)
+    assert "Held for review" not in page.text
     first, last = sorted(
         page.links("/payments/"), key=lambda link: int(link.split("/")[2].split("-")[0])
     )
     began = officer.open(first)
-    assert "Nothing has been paid yet" not in began.text
+    assert "has not been paid yet" not in began.text
     assert last in began.links("/payments/")
     account = officer.open(f"/accounts/{town.alice.account.hex()}").text
-    assert "Paid from what was set aside" in account
+    assert "Paid from reserved funds" in account
     waiting = officer.open(f"/payments/{waits.height}-{waits.index}")
     assert f"/waiting/{waits.digest.hex()}" in waiting.links("/waiting/")
 
@@ -105,7 +105,7 @@ def test_an_officer_signs_what_he_sees_and_is_not_told_more_than_is_known(
         f"/waiting/{digest.hex()}/send", **hidden | {"signature": "0x" + bytes(signature).hex()}
     )
     assert said.status == 202
-    assert "not known yet" in said.text
+    assert "not confirmed yet" in said.text
     heard = decode(nodes.heard[-1].raw)
     assert isinstance(heard, Decide)
     assert (heard.payment, heard.verdict, heard.account) == (digest, Ruling.LET_GO, root)
@@ -126,7 +126,7 @@ def test_a_customer_reads_why_it_waits_and_what_may_still_leave(
     began = town.began["waits"]
     alice = Visitor(stage).signed_in(stage.customer(town.alice))
     page = alice.open(f"/payments/{began.height}-{began.index}")
-    assert "waits for a decision" in page.text
-    assert "5,000.00 USD in the next payment" in page.text
-    assert "0.00 of 20,000.00 are used in 24 hours" in page.text
+    assert "is held for review" in page.text
+    assert "5,000.00 USD for the next payment" in page.text
+    assert "0.00 of the 24-hour limit of 20,000.00 is used" in page.text
     assert "R01" not in page.text

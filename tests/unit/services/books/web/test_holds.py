@@ -81,14 +81,14 @@ def test_the_page_counts_all_holds_and_links_to_the_rest(stage, story, officer, 
     monkeypatch.setattr(compliance, "CASES", 3)
     *_, last = hold(stage, story, 3)
     first = officer.open("/compliance")
-    assert "4 payments wait" in first.text
+    assert "4 payments held for review" in first.text
     for name, digest in (("held_after", last), ("ended_after", story.began["lapsed"].digest.hex())):
         assert digest not in first.html
         (link,) = first.links(f"/compliance?{name}=")
         second = officer.open(link.partition("#")[0])
         assert digest in second.html
-        assert "4 payments wait" in second.text
-        assert "There is no filter" not in second.text
+        assert "4 payments held for review" in second.text
+        assert "Unknown filter" not in second.text
 
 
 def test_a_reviewer_sees_what_the_payer_sent_since_the_hold(stage, story, officer, case):
@@ -101,7 +101,7 @@ def test_a_reviewer_sees_what_the_payer_sent_since_the_hold(stage, story, office
         assert "5 payments settled, 8,275.01 USD in total" in text  # includes the released hold
         assert "4 to this payee (8,270.01 USD)" in text
         assert "1 more payment held (5,000.09 USD)" in text
-    assert "Sent since it was held Nothing" in officer.open(f"/waiting/{later}").text
+    assert "Sent since the hold Nothing" in officer.open(f"/waiting/{later}").text
     own = stage.get("/v1/waiting", stage.customer(alice)).document["cases"]
     assert [each["since_held"] for each in own] == [None, None]
 
@@ -116,9 +116,9 @@ def test_a_case_waits_for_the_decision_and_refreshes_itself(
         patch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0)
         assert officer.open(f"{case}?min_height={decision.height}").status == 503
     stage.take()
-    assert "was let go" in officer.open(case, HX_Request="true").text
+    assert "was released" in officer.open(case, HX_Request="true").text
     assert 'name="verdict"' not in officer.open(f"{case}?min_height={decision.height}").html
-    assert "was let go" in officer.open(f"{case}/send").text, "after a new sign-in"
+    assert "was released" in officer.open(f"{case}/send").text, "after a new sign-in"
 
 
 def test_the_form_offers_the_appointed_reviewers_or_a_text_field(story, officer, nodes, case):
@@ -146,7 +146,7 @@ def test_turnover_counts_only_settled_payments(story, officer):
     path = f"/accounts/{story.alice.account.hex()}"
     page = officer.open(path)
     assert "100,008.00 5,000.01 +95,007.99" in page.text
-    assert "90,007.94 plus 5,000.05 reserved" in re.sub("up to .* in one payment ", "", page.text)
+    assert "90,007.94 plus 5,000.05 reserved" in re.sub("up to .* per payment ", "", page.text)
     day = re.search(r'name="day" type="date" value="([^"]+)"', page.html)[1]
     statement = officer.open(f"{path}/statement?period={day}").text.replace("\u2212", "-")
     assert "0.00 +100,008.00 -5,000.01 -5,000.05 90,007.94" in statement

@@ -66,10 +66,10 @@ def test_a_token_comes_as_a_file_too(stage: PagesStage) -> None:
 @pytest.mark.parametrize(
     ("token", "sentence"),
     [
-        ("", "Paste a token, or choose the file that holds it."),
+        ("", "Paste a token or choose a token file."),
         (
             "not a token",
-            "This is not a token: it has three parts with dots between them, and often begins with eyJ. Copy the whole text that you were given.",
+            "starts with eyJ. Check that you copied all of it.",
         ),
         ("x" * 9_000, "The token is longer than 8000 bytes."),
     ],
@@ -87,7 +87,7 @@ def test_a_form_of_another_site_changes_nothing(stage: PagesStage) -> None:
     stranger = Visitor(stage)
     stranger.open("/sign-in")
     refused = stranger.post("/sign-in", {"token": stage.supervisor, "mark": "0" * 64})
-    assert (refused.status, "did not come from this page" in refused.text) == (400, True)
+    assert (refused.status, "did not come from this site" in refused.text) == (400, True)
 
 
 def test_signing_out_forgets_the_session(stage: PagesStage) -> None:

@@ -95,13 +95,13 @@ def test_somebody_arrives_at_the_page_that_he_wanted_as_his_bank_and_goes_out_at
 @pytest.mark.parametrize(
     ("claims", "why"),
     [
-        ({"amr": ["pwd"]}, "want a second factor"),
-        ({"amr": None}, "want a second factor"),
-        ({"nonce": "another"}, "belongs to another sign-in"),
-        ({"aud": "payments"}, "answered for somebody else"),
-        ({"aud": ["books", "payments"]}, "answered for somebody else"),
-        ({"iss": "https://evil.example"}, "answered for somebody else"),
-        ({"exp": 1}, "answered for somebody else"),
+        ({"amr": ["pwd"]}, "second factor is required"),
+        ({"amr": None}, "second factor is required"),
+        ({"nonce": "another"}, "belongs to a different sign-in"),
+        ({"aud": "payments"}, "wrong issuer or audience, or has expired"),
+        ({"aud": ["books", "payments"]}, "wrong issuer or audience, or has expired"),
+        ({"iss": "https://evil.example"}, "wrong issuer or audience, or has expired"),
+        ({"exp": 1}, "wrong issuer or audience, or has expired"),
     ],
 )
 def test_an_answer_that_proves_too_little_lets_nobody_in(
@@ -116,10 +116,10 @@ def test_an_answer_that_proves_too_little_lets_nobody_in(
 
 def test_an_answer_to_another_browser_is_none(stage: PagesStage, issuer: FakeIssuer) -> None:
     asked = begun(Visitor(stage))
-    assert "began in another browser" in come_back(Visitor(stage), issuer, asked).text
+    assert "started in another browser" in come_back(Visitor(stage), issuer, asked).text
     ours = Visitor(stage)
     begun(ours)
-    assert "began in another browser" in come_back(ours, issuer, asked).text
+    assert "started in another browser" in come_back(ours, issuer, asked).text
 
 
 def test_a_sign_in_that_was_begun_long_ago_begins_anew(
@@ -129,7 +129,7 @@ def test_a_sign_in_that_was_begun_long_ago_begins_anew(
     asked = begun(visitor)
     stage.clock.ms += 15 * 60_000
     try:
-        assert "long ago" in come_back(visitor, issuer, asked).text
+        assert "has expired" in come_back(visitor, issuer, asked).text
     finally:
         stage.clock.ms -= 15 * 60_000
 
@@ -161,7 +161,7 @@ def test_a_silent_issuer_is_a_sentence_and_the_token_s_form_stays(
     visitor = Visitor(stage)
     asked = begun(visitor)
     page = visitor.open(f"/sign-in/back?{urlencode({'code': 'c', 'state': asked['state']})}")
-    assert "does not answer as it should" in page.text
+    assert "is not responding correctly" in page.text
     assert "Paste your token" in page.text
 
 
@@ -185,7 +185,7 @@ def test_nobody_is_led_to_an_issuer_that_has_not_answered_in_full(
         try:
             with PagesStage(tmp_path, day.town, issuers=tmp_path / "issuers.toml") as stage:
                 asked.wait()
-                assert "does not answer" in Visitor(stage).open("/sign-in/with/bank-b").text
+                assert "is not responding" in Visitor(stage).open("/sign-in/with/bank-b").text
         finally:
             answers.set()
 
@@ -203,12 +203,12 @@ def test_nobody_is_led_to_an_issuer_that_is_silent_and_a_crowd_asks_it_once(
         with PagesStage(tmp_path, day.town, issuers=tmp_path / "issuers.toml") as stage:
             pages = [Visitor(stage).open("/sign-in/with/bank-b") for _ in range(5)]
         assert {page.status for page in pages} == {400}
-        assert "bank-b does not answer as it should" in pages[-1].text
+        assert "bank-b is not responding correctly" in pages[-1].text
         assert issuer.asked.count("/keys") == 1
 
 
 def test_an_issuer_that_nobody_named_is_not_there(stage: PagesStage) -> None:
-    assert "Choose one of these" in Visitor(stage).open("/sign-in/with/evil").text
+    assert "Unknown identity provider" in Visitor(stage).open("/sign-in/with/evil").text
 
 
 def test_the_way_s_cookie_is_no_session(stage: PagesStage) -> None:

@@ -1,5 +1,6 @@
 """Each page for each kind of viewer, over real TLS, on the blocks of a whole town."""
 
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -50,13 +51,13 @@ def test_who_paid_me_and_why_was_this_one_rejected(alder: Visitor, day: Everyday
     account = alder.open(f"/accounts/{day.alice.account.hex()}")
     assert "from Birch & Sons <Bank>" not in account.html, "a bank's name is text"
     assert "Birch & Sons <Bank>" in account.text
-    assert "+30,000.00" in account.text or "Came in" in account.text
-    assert "Above the limit for 24 hours Wait until earlier payments" in account.text
+    assert "+30,000.00" in account.text or "Received" in account.text
+    assert "24-hour limit exceeded Wait until earlier payments" in account.text
     (link, *_) = [
         link for link in account.links("/payments/") if place_of(day, "ROLLING_TOTAL") in link
     ]
     page = alder.open(link)
-    assert page.text.index("What to do now.") < page.text.index("Technical details")
+    assert page.text.index("Next step:") < page.text.index("Technical details")
     assert "15,025.01 of 20,000.00 USD used in 24 hours; this payment needs 5,000.00." in page.text
 
 
@@ -68,7 +69,7 @@ def test_every_outcome_has_a_page_that_says_what_to_do(alder: Visitor, day: Ever
         if reason == "INSUFFICIENT_FUNDS":  # somebody else could not pay us: not our business
             assert page.status == 404
         else:
-            assert (page.status, "What to do now." in page.text) == (200, True), reason
+            assert (page.status, "Next step:" in page.text) == (200, True), reason
 
 
 def test_the_payees_side_never_reads_why_a_payment_was_rejected(
@@ -77,10 +78,10 @@ def test_the_payees_side_never_reads_why_a_payment_was_rejected(
     app = Visitor(stage).signed_in(stage.customer(day.bob))
     for visitor in (birch, app):
         assert visitor.open(f"/payments/{place_of(day, 'ROLLING_TOTAL')}").status == 404
-        assert "limit for 24 hours" not in visitor.open("/payments").text
+        assert "24-hour limit" not in visitor.open("/payments").text
     settled = f"/payments/{place_of(day, 'SETTLED')}"
-    assert "Save the receipt" in birch.open(settled).text
-    assert "Save the receipt" not in app.open(settled).text
+    assert "Download receipt" in birch.open(settled).text
+    assert "Download receipt" not in app.open(settled).text
     assert app.open(f"{settled}/receipt").status == 403
 
 
@@ -116,7 +117,7 @@ def test_every_address_opens_for_every_viewer(
 
 def test_a_token_without_a_bank_shows_nothing_and_says_so(stage: PagesStage) -> None:
     visitor = Visitor(stage).signed_in(stage.token("submit", 2))
-    assert "Your token shows nothing here" in visitor.open("/").text
+    assert "You do not have access to any accounts" in visitor.open("/").text
 
 
 def test_statements_of_neighbouring_days_close_and_open_alike(
@@ -133,7 +134,7 @@ def test_statements_of_neighbouring_days_close_and_open_alike(
 def test_one_box_finds_a_payment_by_whatever_is_known_of_it(alder: Visitor, day: Everyday) -> None:
     place = place_of(day, "CAP_PER_PAYMENT")
     found = alder.open(f"/payments/{place}")
-    id_ = found.text.partition("Id ")[2].split()[0]
+    id_ = found.text.rpartition("ID ")[2].split()[0]
 
     def leads_to(text: str) -> str:
         return alder.open(f"/search?q={text}").headers.get("location", "")
@@ -150,25 +151,30 @@ def test_one_box_finds_a_payment_by_whatever_is_known_of_it(alder: Visitor, day:
         assert leads_to(written) == f"/payments/{place}", written
     assert leads_to(day.alice.account.hex()) == f"/accounts/{day.alice.account.hex()}"
     assert leads_to("") == "/payments"
-    assert "Nothing found for “<b>”" in alder.open("/search?q=<b>".replace("<", "%3C")).text
+    assert "No results for “<b>”" in alder.open("/search?q=<b>".replace("<", "%3C")).text
 
 
 def test_what_cannot_be_read_is_named_and_the_rest_is_shown(alder: Visitor) -> None:
     page = alder.open("/payments?asset=XXX&state=lost&from=soon&before=here&bank=99")
     assert page.status == 200
-    for sentence in ("no asset 'XXX'", "no state 'lost'", "'soon' is not a date", "no bank '99'"):
+    for sentence in (
+        "Unknown asset 'XXX'",
+        "Unknown status 'lost'",
+        "'soon' is not a valid date",
+        "Unknown bank '99'",
+    ):
         assert sentence in page.text
-    assert "A place is a height and an index" in page.text
+    assert "Invalid position" in page.text
     misspelled = alder.open("/payments?status=rejected")
-    assert "There is no filter 'status' here" in misspelled.text
+    assert "Unknown filter 'status'" in misspelled.text
 
 
 def test_foreign_and_unknown_things_have_pages_of_their_own(alder: Visitor, day: Everyday) -> None:
     foreign = alder.open(f"/accounts/{day.bob.account.hex()}")
-    assert (foreign.status, "This is not yours to see" in foreign.text) == (403, True)
+    assert (foreign.status, "Access denied" in foreign.text) == (403, True)
     for path in ("/payments/1-999", "/nowhere", "/accounts/"):
         page = alder.open(path)
-        assert (page.status, "There is no such page or payment" in page.text) == (404, True), path
+        assert (page.status, "Page or payment not found" in page.text) == (404, True), path
     assert alder.open("/payments/nonsense").status == 400
     assert alder.open("/accounts/12").status == 400
     assert alder.open("/v1/nowhere").headers["content-type"].startswith("application/problem+json")
@@ -195,9 +201,9 @@ def test_a_page_that_renews_itself_gets_only_what_has_changed(alder: Visitor) ->
 def test_books_that_lag_say_by_how_much(alder: Visitor, stage: PagesStage) -> None:
     now_ms = stage.clock.ms
     try:
-        assert "0.0 s ago, certified" in alder.open("/payments").text
+        assert re.search(r"certified block \d+ , 0\.0 s ago", alder.open("/payments").text)
         stage.clock.ms += 200_000
-        assert "The books lag by 3 min 20 s" in alder.open("/payments").text
+        assert "Data is delayed by 3 min 20 s" in alder.open("/payments").text
     finally:
         stage.clock.ms = now_ms
 
@@ -219,7 +225,7 @@ def test_while_the_database_is_away_a_page_says_so_and_that_nothing_is_lost(
     real, stage.books.database = stage.books.database, Away()
     try:
         page = alder.open("/payments")
-        assert (page.status, "The books cannot be read just now" in page.text) == (503, True)
+        assert (page.status, "Service temporarily unavailable" in page.text) == (503, True)
         assert 'href="/payments">Try again' in page.html
     finally:
         stage.books.database = real
@@ -244,9 +250,11 @@ def test_a_customer_learns_that_his_payment_did_not_settle_and_not_what_a_rule_s
     stage: PagesStage, day: Everyday
 ) -> None:
     page = Visitor(stage).signed_in(stage.customer(day.alice)).open("/")
-    assert "It did not settle Nothing was paid. Your bank can tell you more." in page.text
-    assert "Not enough money" not in page.text
-    assert "limit for 24 hours" not in page.text
+    assert (
+        "The payment did not settle No money was moved. Contact your bank for details." in page.text
+    )
+    assert "Insufficient funds" not in page.text
+    assert "24-hour limit" not in page.text
 
 
 def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
@@ -258,9 +266,9 @@ def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
         known = {"height": height, "block_time_ms": now_ms, "answered_ms": now_ms}
         return NodeState(f"node-{node}", node, **{"answers": True} | known | said)
 
-    assert "No alarm is open" in supervisor.open("/").text
+    assert "No open alerts" in supervisor.open("/").text
     stage.run(stage.database.write(note_states, [state(node) for node in range(4)]))
-    assert "4 of 4 members are up; no alarm is open" in supervisor.open("/").text
+    assert "4 of 4 validators are online; no open alerts" in supervisor.open("/").text
     states = [
         state(0),
         state(1, height=height - 3, block_time_ms=now_ms - 60_000),
@@ -269,10 +277,10 @@ def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
     ]
     stage.run(stage.database.write(note_states, states))
     text = supervisor.open("/").text
-    assert "1 of 4 members is up" in text
-    members = text[text.index("How its node is") :]
-    for words in ("Behind by 3 blocks", "No answer since 09:00:07.", "Halted It halted"):
-        assert 0 < members.index(words) < members.index("Up height 14"), words
+    assert "1 of 4 validators is online" in text
+    members = text[text.index("Validator Status") :]
+    for words in ("Behind by 3 blocks", "Unreachable since 09:00:07.", "Halted It halted"):
+        assert 0 < members.index(words) < members.index("Online block 14"), words
 
 
 def test_who_has_just_paid_waits_for_his_page_until_these_books_have_it(tmp_path: Path) -> None:

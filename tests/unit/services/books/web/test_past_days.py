@@ -42,7 +42,7 @@ def test_accounts_near_a_limit_stand_under_the_day_on_which_they_were(
     alice = f"/accounts/{lived[1].account.hex()}"
     first, last = (supervisor.open(f"/compliance?day=2026-01-0{day}") for day in (5, 7))
     assert alice in first.html
-    assert "At the end of this day" in first.text
+    assert "End of day" in first.text
     assert alice not in last.html
     assert "hx-get" not in first.html, "a day that is over does not change any more"
     assert "hx-get" in last.html
@@ -50,22 +50,23 @@ def test_accounts_near_a_limit_stand_under_the_day_on_which_they_were(
 
 def test_an_auditor_reads_who_changed_a_limit_and_what_it_was_before(supervisor: Visitor) -> None:
     page = supervisor.open("/rules?asset=USD")
-    changes = page.text.partition("Who changed what, newest first")[2]
+    changes = page.text.partition("Change history")[2]
     second, first = "4,000.00 3,000.00", "5,000.00 4,000.00"
     assert changes.index(second) < changes.index(first)
     assert "Central Bank 1 signature" in changes
     (link, *_) = [link for link in page.links("/payments/") if "-" in link]
-    assert "Save the receipt" in supervisor.open(link).text
+    assert "Download receipt" in supervisor.open(link).text
 
 
 def test_the_limits_of_a_day_are_those_in_force_when_it_ended(supervisor: Visitor) -> None:
-    shown = [supervisor.open(f"/rules?day=2026-01-0{day}").text.partition("Who changed")[0] for day in (5, 6, 7)]  # fmt: skip
+    shown = [supervisor.open(f"/rules?day=2026-01-0{day}").text.partition("Change history")[0] for day in (5, 6, 7)]  # fmt: skip
     assert ["3,000.00" in each for each in shown] == [False, False, True]
     assert ["4,000.00" in each for each in shown] == [False, True, False]
 
 
 @pytest.mark.parametrize(
-    ("day", "sentence"), [("soon", "'soon' is not a date"), ("2027-01-01", "has not come yet")]
+    ("day", "sentence"),
+    [("soon", "'soon' is not a valid date"), ("2027-01-01", "is in the future")],
 )
 def test_a_day_that_cannot_be_shown_is_named(supervisor: Visitor, day: str, sentence: str) -> None:
     page = supervisor.open(f"/compliance?day={day}")
@@ -81,14 +82,14 @@ def test_accounts_and_banks_stand_with_what_they_held_on_a_day(
     assert f"{alice}?day=2026-01-05" in then.links("/accounts/")
     page = supervisor.open(f"{alice}?day=2026-01-05")
     assert "Balances" in page.text
-    assert "What you can pay with" not in page.text, "a supervisor pays with none of it"
+    assert "Available funds" not in page.text, "a supervisor pays with none of it"
     first = supervisor.open("/?day=2026-01-05")
-    assert "The network on Monday, 5 January 2026" in first.text
+    assert "Network status on Monday, 5 January 2026" in first.text
     assert "Money in circulation" in first.text
 
 
 def test_an_amount_without_an_asset_is_asked_back(supervisor: Visitor) -> None:
-    assert "Choose an asset, too" in supervisor.open("/accounts?least=5").text
+    assert "Select an asset" in supervisor.open("/accounts?least=5").text
 
 
 def test_before_the_founding_there_was_no_money(

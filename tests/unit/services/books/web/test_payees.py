@@ -48,16 +48,16 @@ def test_a_clerk_adds_looks_up_and_removes_a_payee(clerk, day):
         "check digits are wrong" in clerk.send("/payees/find", text="DE89370400440532013001").text
     )
     id_ = page.html.partition('name="id" value="')[2][:32]
-    assert "Removed." in clerk.send("/payees/remove", id=id_).text
+    assert "Payee removed." in clerk.send("/payees/remove", id=id_).text
     assert "The directory is empty." in clerk.open("/payees").text
-    assert "until" in clerk.open("/payees?ended=yes").text
+    assert "Ended" in clerk.open("/payees?ended=yes").text
 
 
 def test_what_is_wrong_is_said_and_what_was_typed_stays(clerk, day):
     page = clerk.send("/payees", **bob(day, iban="DE89 3704 0044 0532 0130 01"))
-    assert (page.status, "Nothing was changed. The IBAN: DE89370400440532013001 is not an IBAN" in page.text) == (400, True)  # fmt: skip
+    assert (page.status, "Nothing was changed. IBAN: DE89370400440532013001 is not an IBAN" in page.text) == (400, True)  # fmt: skip
     assert day.bob.account.hex() in page.html
-    assert "there is no such account" in clerk.send("/payees", **bob(day, account="ab" * 20)).text
+    assert "account was not found" in clerk.send("/payees", **bob(day, account="ab" * 20)).text
 
 
 def test_a_file_is_taken_whole_or_not_at_all(clerk, day):
@@ -68,10 +68,10 @@ def test_a_file_is_taken_whole_or_not_at_all(clerk, day):
         return clerk.upload("/payees/file", {"mark": mark.encode(), "file": text.encode("cp1252")})
 
     wrong = upload(f"{rows}Eve;;{'ab' * 20}\n")
-    assert "line 3, column 3 (account): there is no such account on the ledger" in wrong.text
+    assert "line 3, column 3 (account): the account was not found on the ledger" in wrong.text
     assert "The directory is empty." in clerk.open("/payees").text
     assert "1 added." in upload(rows).text
-    assert "0 added; 1 known already." in upload(rows).text
+    assert "0 added; 1 already in the directory." in upload(rows).text
 
 
 def test_a_file_in_another_code_page_needs_its_encoding(clerk, day):

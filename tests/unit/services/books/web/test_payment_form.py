@@ -105,9 +105,9 @@ def test_an_open_outcome_looks_open_and_is_asked_for_with_the_same_bytes(
     page = alice.post("/pay/send", signed(alice, day))
     for _ in range(3):
         assert page.status == 202
-        assert "It is not known yet whether 12.50 USD was paid" in page.text
+        assert "Your payment of 12.50 USD is not confirmed yet" in page.text
         assert "Do not pay it again." in page.text
-        assert "Nothing was paid" not in page.text
+        assert "No payment was made" not in page.text
         assert nodes.heard[-1].reference.id.hex() in page.text
         if nodes.says:
             page = alice.post("/pay/send", fields_of(page))
@@ -119,7 +119,7 @@ def test_a_refused_payment_keeps_its_id_for_whoever_pays_again(
 ) -> None:
     nodes.says = [NotTaken(RejectReason.OVERLOADED)]
     page = alice.post("/pay/send", signed(alice, day))
-    assert (page.status, "The network did not take this payment." in page.text) == (400, True)
+    assert (page.status, "The network did not accept this payment." in page.text) == (400, True)
     assert f'name="id" value="{nodes.heard[-1].reference.id.hex()}"' in page.html
     assert 'name="amount" required value="12.50"' in page.html
 
@@ -158,7 +158,7 @@ def test_a_request_that_was_not_taken_is_tried_again_as_that_request(
 
 
 @pytest.mark.parametrize(
-    ("ahead_s", "said"), [(30 * 86_400, "made in the future"), (-2 * 86_400, "has ended")]
+    ("ahead_s", "said"), [(30 * 86_400, "is in the future"), (-2 * 86_400, "has expired")]
 )
 def test_a_request_of_another_time_is_not_signed(
     alice: Visitor, day: Everyday, ahead_s: int, said: str
@@ -223,7 +223,7 @@ def test_nobody_asks_with_a_badge_of_replaced_keys_but_without_nodes_he_may(
 def test_what_never_left_was_not_paid(alice: Visitor, day: Everyday, nodes: Nodes) -> None:
     before = len(nodes.heard)
     page = alice.post("/pay/send", signed(alice, day) | {"signature": "0x12"})
-    assert (page.status, "Nothing was paid by this." in page.text) == (400, True)
+    assert (page.status, "No payment was made by this attempt." in page.text) == (400, True)
     assert len(nodes.heard) == before
 
 
@@ -243,7 +243,7 @@ def test_an_asset_that_was_added_after_the_founding_is_offered_paid_and_found(
         page = treasurer.send("/pay", payer=payer, payee=payee, amount="1.25", asset="BHD")
         assert (page.status, "Pay 1.25" in page.text and "BHD" in page.text) == (200, True)
         found = treasurer.open("/payments?asset=BHD")
-        assert ("7.500 BHD" in found.text, "no asset" in found.text) == (True, False)
+        assert ("7.500 BHD" in found.text, "Unknown asset" in found.text) == (True, False)
 
 
 def test_a_form_that_is_sent_again_pays_under_the_same_id(alice: Visitor, day: Everyday) -> None:
@@ -275,7 +275,7 @@ def test_a_card_number_is_no_reference_but_one_that_was_paid_before_is_found(
         assert (page.status, "payment card number (…4444)" in page.text) == (400, True)
         assert "5555" not in re.sub(r"\b[0-9a-f]{64}\b", "", page.html)  # but in the random marks
         answer = visitor.send("/pay", **form, amount="12.50", id="4111 1111 1111 1111")
-        assert "You had made this payment before" in visitor.open(answer.headers["location"]).text
+        assert "You already made this payment" in visitor.open(answer.headers["location"]).text
 
 
 def test_whoever_pays_again_under_an_old_reference_sees_the_first_payment(tmp_path: Path) -> None:
@@ -288,9 +288,9 @@ def test_whoever_pays_again_under_an_old_reference_sees_the_first_payment(tmp_pa
         form = {"payer": alice.account.hex(), "payee": bob.account.hex(), "asset": "USD"}
         answer = visitor.send("/pay", **form, amount="12.50", id="rent")
         page = visitor.open(answer.headers["location"])
-        assert "You had made this payment before. Nothing was paid a second time." in page.text
+        assert "You already made this payment. It was not paid a second time." in page.text
         page = visitor.send("/pay", **form, amount="12.51", id="rent")
-        assert (page.status, "Another payment has this reference already" in page.text) == (
+        assert (page.status, "This reference is already used by payment" in page.text) == (
             400,
             True,
         )

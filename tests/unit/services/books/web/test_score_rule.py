@@ -26,7 +26,7 @@ def test_the_page_and_its_file_name_all_that_the_rule_says(tmp_path: Path) -> No
     last = "from 72.5 %: note; no score within 20 ms: wait"
     with PagesStage(tmp_path, town) as stage:
         officer = Visitor(stage).signed_in(stage.token("read:own", ALDER))
-        now, _, changes = officer.open("/rules").text.partition("Who changed what")
+        now, _, changes = officer.open("/rules").text.partition("Change history")
         saved = officer.download("/rules/file?format=csv").decode()
     assert last in now
     assert first not in now

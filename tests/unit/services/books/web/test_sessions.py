@@ -50,7 +50,7 @@ def test_a_session_that_a_browser_would_drop_is_refused_with_the_reason() -> Non
         return Identity("app", Viewer("app", accounts=accounts), 1_000)
 
     assert HERE.opened(HERE.sealed(of(100)), 0) == of(100)
-    with pytest.raises(Refused, match="more accounts than a browser session can hold"):
+    with pytest.raises(Refused, match="too many accounts for a browser session"):
         HERE.sealed(of(300))
 
 

@@ -27,9 +27,9 @@ def test_a_past_day_gets_its_proofs_from_its_page(stage: PagesStage, day: Everyd
     path = f"/accounts/{day.alice.account.hex()}/statement"
     page = visitor.open(f"{path}?period=2026-01-05")
     (link,) = page.links(f"{path}/proofs")
-    assert "Have the proofs made" in visitor.open(link).text
+    assert "Generate proofs" in visitor.open(link).text
     assert visitor.send(link).status == 303
-    assert "Block 0 of 5 has been executed again" in visitor.open(link).text
+    assert "Replayed 0 of 5 blocks" in visitor.open(link).text
     stage.run(make_proofs(stage.database, day.town.genesis))
     (file,) = visitor.open(link).links(f"{path}/proven")
     statement = statement_from_bytes(visitor.download(file))
@@ -42,6 +42,6 @@ def test_what_is_not_over_yet_has_no_proofs_and_customers_ask_their_bank(
     path = f"/accounts/{day.alice.account.hex()}/statement"
     bank = Visitor(stage).signed_in(stage.bank(day.alice))
     assert "With proofs" not in bank.open(f"{path}?period=2026-01").text
-    assert "2026-01 is not over yet" in bank.open(f"{path}/proofs?period=2026-01").text
+    assert "2026-01 has not ended yet" in bank.open(f"{path}/proofs?period=2026-01").text
     app = Visitor(stage).signed_in(stage.customer(day.alice))
     assert app.open(f"{path}/proofs?period=2026-01-05").status == 403
