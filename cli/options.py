@@ -6,7 +6,8 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.output import fail
-from tallystick.node.config import ConfigError, NodeConfig, load_config
+from tallystick.node.config import NodeConfig, load_config
+from tallystick.server.config import ConfigError
 
 Config = Annotated[Path, typer.Option("--config", help="Path to node.toml.")]
 

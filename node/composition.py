@@ -29,7 +29,7 @@ from tallystick.node.api.fraud_client import ScoredPayments, asking
 from tallystick.node.api.metrics import Meters
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.api.state_metrics import show_disk, show_links, show_state
-from tallystick.node.config import ConfigError, NodeConfig, changes, load_config
+from tallystick.node.config import NodeConfig, changes, load_config
 from tallystick.node.core.allowed_peers import may_connect
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
@@ -305,10 +305,7 @@ class _SharedComponents:
         """Read and validate the configuration on a worker thread, and return a function that
         applies it on the event loop.
         """
-        try:
-            now = load_config(self.config.source)
-        except ConfigError as error:
-            raise OperationalError(str(error)) from None
+        now = load_config(self.config.source)
         identity, peers = Identity(now.tls_key, now.tls_certificate), peers_of(now)
         if certified_key(now.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
@@ -460,10 +457,7 @@ def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[NodeComponent, ...]
         return ()
 
     def keys() -> Sequence[KeyEncryption]:
-        try:
-            now = load_config(config.source)
-        except ConfigError as error:
-            raise OperationalError(str(error)) from None
+        now = load_config(config.source)
         return open_keys(now.storage.sources, now.source.parent)
 
     rekeying = KeyRotationService(store, keys)

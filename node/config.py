@@ -6,15 +6,13 @@ file. Network-wide settings are in the genesis document.
 
 import ipaddress
 import re
-import tomllib
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterator, Mapping
-from dataclasses import MISSING, dataclass, field, fields
+from collections.abc import Iterator
+from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
+from typing import Final, Literal
 
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.server.config import describe_toml_error
+from tallystick.server.config import load_settings
 
 Role = Literal["member", "observer"]
 Verifiers = Literal["inline", "threads", "processes"]
@@ -22,21 +20,9 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 
 PEERS_MAX: Final = 256
 """Maximum number of peers, with ample headroom for 64 validators and as many observers."""
-CONFIG_BYTES_MAX: Final = 1024 * 1024
-"""Maximum size of the configuration file. 256 peers need about 60 kB."""
-
 
 _SERVICE: Final = re.compile(r"http://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+):[0-9]{1,5}/?")
 _KEY_SOURCES: Final = ("file:", "env:", "pkcs11:")
-
-
-class ConfigError(Exception):
-    """Raised when a configuration file is invalid. `errors` has one message per problem."""
-
-    def __init__(self, path: Path, errors: list[str]) -> None:
-        self.path = path
-        self.errors = errors
-        super().__init__(f"{path}: " + "; ".join(errors))
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +252,7 @@ class NodeConfig:
             return
         for name in ("vote_key", "guard"):
             if getattr(self, name) is None:
-                yield f"{name} is missing; it is required for a validator"
+                yield f"{name} is missing; it is required for a validator (role member)"
         if self.peer_port and self.peer_port == self.api_port:
             yield f"peer_port and api_port are both {self.peer_port}"
 
@@ -310,33 +296,13 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
     """Load and validate the configuration in `path`. Raises `ConfigError` with all problems found.
     If `files` is False, referenced files need not exist.
     """
-    try:
-        data = path.read_bytes()
-    except OSError as error:
-        raise ConfigError(path, [f"cannot be read: {error.strerror}"]) from None
-    if len(data) > CONFIG_BYTES_MAX:
-        raise ConfigError(path, [f"is larger than {CONFIG_BYTES_MAX} bytes"])
-    try:
-        document = tomllib.loads(text_of(data))
-    except ValueError as error:
-        raise ConfigError(path, [f"is not valid TOML: {describe_toml_error(error)}"]) from None
-    errors: list[str] = []
-    values = _values(NodeConfig, document, path.parent, "", errors)
-    if errors:
-        raise ConfigError(path, errors)
-    config = NodeConfig(**values, source=path)
-    if faults := config.validate(files):
-        raise ConfigError(path, faults)
-    return config
-
-
-def text_of(data: bytes) -> str:
-    """Decode a text file as UTF-8, with or without a byte order mark, or as UTF-16 with one. Raises
-    `ValueError` for other encodings.
-    """
-    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-        return data.decode("utf-16")
-    return data.decode("utf-8-sig")
+    return load_settings(
+        path,
+        NodeConfig,
+        lambda config: config.validate(files),
+        fixed={"source": path},
+        empty_paths=False,  # `data = ""` would put the database among the keys
+    )
 
 
 def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
@@ -373,88 +339,6 @@ def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
 _RELOADABLE_SETTINGS: Final = ("tls_key", "tls_certificate", "log_level")
 _KEYS_OF_DATA: Final = ("key", "new_key")
 """Storage settings that `tallystick node rekey` applies."""
-
-
-def _values(
-    type_: type[NodeConfig] | type[PeerConfig] | type[StorageConfig],
-    document: Mapping[str, object],
-    folder: Path,
-    where: str,
-    errors: list[str],
-) -> dict[str, Any]:
-    """Convert a TOML table to the field types of a dataclass, appending any problems to
-    `errors`.
-    """
-    hints = get_type_hints(type_)
-    known = {entry.name: entry for entry in fields(type_) if entry.name != "source"}
-    errors += [
-        f"{where}{name}: {_misplaced(name, where)}" for name in document if name not in known
-    ]
-    values: dict[str, Any] = {}
-    for name, entry in known.items():
-        if name in document:
-            values[name] = _value(hints[name], document[name], folder, where + name, errors)
-        elif entry.default is MISSING:
-            errors.append(f"{where}{name}: is missing")
-    return values
-
-
-def _misplaced(name: str, where: str) -> str:
-    """Explain an unknown setting. A common cause is a line appended to the file, which TOML assigns
-    to the last [table] above it.
-    """
-    if where and any(entry.name == name for entry in fields(NodeConfig)):
-        table = "[storage]" if where.startswith("storage") else "[[peers]]"
-        return (
-            f"is a top-level setting, but it appears inside {table}: move it above the first "
-            "table header"
-        )
-    if not where.startswith("storage") and any(
-        entry.name == name for entry in fields(StorageConfig)
-    ):
-        return "belongs in the [storage] table"
-    return "unknown setting"
-
-
-def _value(hint: Any, value: object, folder: Path, where: str, errors: list[str]) -> Any:
-    if hint == tuple[PeerConfig, ...]:
-        return _peers(value, folder, where, errors)
-    if hint is StorageConfig:
-        if not isinstance(value, dict):
-            errors.append(f"{where}: expected a [storage] table")
-            return StorageConfig()
-        return StorageConfig(**_values(StorageConfig, value, folder, f"{where}.", errors))
-    if get_origin(hint) is Literal:
-        if value not in get_args(hint):
-            errors.append(f"{where}: is {value!r}, expected one of {', '.join(get_args(hint))}")
-        return value
-    if hint in (Path, Path | None):
-        if isinstance(value, str) and value:
-            return folder / value
-        errors.append(f"{where}: expected a quoted path")
-        return Path()
-    if type(value) is not hint:
-        errors.append(f"{where}: is {value!r}, expected {_WORDS[hint]}")
-    return value
-
-
-def _peers(value: object, folder: Path, where: str, errors: list[str]) -> tuple[PeerConfig, ...]:
-    if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
-        errors.append(f"{where}: expected [[peers]] tables")
-        return ()
-    before = len(errors)
-    found = [
-        _values(PeerConfig, entry, folder, f"{where}[{position}].", errors)
-        for position, entry in enumerate(value)
-    ]
-    return tuple(PeerConfig(**entry) for entry in found) if len(errors) == before else ()
-
-
-_WORDS: Final[Mapping[Any, str]] = {
-    int: "an integer",
-    str: "a quoted string",
-    bool: "true or false",
-}
 
 
 def _is_address(text: str) -> bool:

@@ -16,10 +16,11 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.config import NodeConfig, PeerConfig, text_of
+from tallystick.node.config import NodeConfig, PeerConfig
 from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
+from tallystick.server.config import text_of
 
 START_BYTES_MIN: Final = 8 * 1024 * 1024
 """Free disk space required at startup. LevelDB writes a new 4 MiB log and its tables before the

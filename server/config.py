@@ -1,9 +1,225 @@
-"""Reads the TOML settings files of all servers."""
+"""Loads a server's TOML settings file into a frozen dataclass.
+
+node.toml, books.toml, relay.toml, iso.toml and fraud.toml all use this loader. Unknown settings are
+errors, all errors are reported together, and paths are relative to the file. Each server defines
+its own dataclass and the checks that go beyond types.
+"""
+
+import re
+import tomllib
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from difflib import get_close_matches
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Any, Final, Literal, TypeVar, get_args, get_origin, get_type_hints
+
+from tallystick.network.wire.errors import OperationalError
+
+T = TypeVar("T")
+
+CONFIG_BYTES_MAX: Final = 1024 * 1024
+"""Maximum size of a settings file. A node.toml with 256 peers needs about 60 kB."""
+
+_EXPECTED: Final[Mapping[Any, str]] = {
+    int: "an integer",
+    str: "a quoted string",
+    bool: "true or false",
+    Path: "a quoted path",
+    tuple[str, ...]: "a list of quoted strings",
+    dict[str, str]: "a table of quoted strings",
+}
+"""The supported field types, besides literals and nested tables, as error messages name them."""
 
 
-def describe_toml_error(error: ValueError) -> str:
-    """Return the message of a TOML parse error, with clearer wording for a duplicate setting."""
-    said = str(error)
-    if said.startswith("Cannot overwrite a value"):
-        return said.replace("Cannot overwrite a value", "a setting is defined twice", 1)
-    return said
+class ConfigError(OperationalError):
+    """Raised when a settings file is invalid. `errors` has one message per problem."""
+
+    def __init__(self, path: Path, errors: list[str]) -> None:
+        self.path = path
+        self.errors = errors
+        super().__init__(f"{path}: " + "; ".join(errors))
+
+
+def load_settings(
+    path: Path,
+    kind: type[T],
+    validate: Callable[[T], Iterable[str]],
+    *,
+    normalize: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+    expected: Mapping[str, str] | None = None,
+    fixed: Mapping[str, object] | None = None,
+    empty_paths: bool = True,
+) -> T:
+    """Load and validate the settings file at `path`.
+
+    Args:
+        path: The TOML file.
+        kind: The dataclass whose fields are the settings.
+        validate: Returns the errors that type checking cannot detect. It also runs if some settings
+            could not be read. Those then have default or empty values, and its messages that name
+            them are dropped.
+        normalize: Rewrites the parsed document before it is checked.
+        expected: Per setting, a description of valid values that replaces the generic one.
+        fixed: Values for the fields that are not settings.
+        empty_paths: Whether an empty path is accepted as the file's own folder.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid. The error lists every problem.
+    """
+    reader = _Reader(kind, path.parent, expected or {}, empty_paths)
+    settings: T = reader.table(kind, normalize(_read_document(path)), "", fixed or {})
+    errors = reader.errors + [
+        error for error in validate(settings) if reader.unread.isdisjoint(re.findall(r"\w+", error))
+    ]
+    if errors:
+        raise ConfigError(path, errors)
+    return settings
+
+
+def text_of(data: bytes) -> str:
+    """Decode a text file as UTF-8, with or without a byte order mark, or as UTF-16 with one. Raises
+    `ValueError` for other encodings.
+    """
+    if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        return data.decode("utf-16")
+    return data.decode("utf-8-sig")
+
+
+def _read_document(path: Path) -> dict[str, Any]:
+    try:
+        with path.open("rb") as file:
+            data = file.read(CONFIG_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(path, [f"cannot be read: {error.strerror}"]) from None
+    if len(data) > CONFIG_BYTES_MAX:
+        raise ConfigError(path, [f"is larger than {CONFIG_BYTES_MAX} bytes"])
+    try:
+        return tomllib.loads(text_of(data))
+    except ValueError as error:
+        why = str(error).replace("Cannot overwrite a value", "a setting is defined twice", 1)
+        raise ConfigError(path, [f"is not valid TOML: {why}"]) from None
+
+
+@dataclass(slots=True)
+class _Reader:
+    """Converts a TOML document to the field types of a dataclass and collects the errors."""
+
+    root: Any
+    folder: Path
+    expected: Mapping[str, str]
+    empty_paths: bool
+    errors: list[str] = field(default_factory=list)
+    unread: set[str] = field(default_factory=set)
+    """Names of the settings that are missing or have the wrong type."""
+
+    def table(
+        self, kind: Any, document: Mapping[str, object], header: str, fixed: Mapping[str, object]
+    ) -> Any:
+        """Build a `kind` from a table. `header` is the table's name, or empty at the top level."""
+        hints, prefix = get_type_hints(kind), f"{header}." if header else ""
+        known = {entry.name: entry for entry in fields(kind) if entry.name not in fixed}
+        for name in document:
+            if name not in known:
+                self.errors.append(f"{prefix}{name}: {self._unknown(name, header, list(known))}")
+        values = dict(fixed)
+        for name, entry in known.items():
+            required = entry.default is MISSING and entry.default_factory is MISSING
+            value = None
+            if name in document:
+                value = self._value(_without_none(hints[name]), document[name], prefix + name)
+            elif required:
+                self.errors.append(f"{prefix}{name}: is missing")
+            if value is not None:
+                values[name] = value
+                continue
+            if required or name in document:
+                self.unread.add(name)
+            if required:
+                values[name] = (get_origin(hints[name]) or hints[name])()
+            elif isinstance(entry.default, Path):
+                values[name] = self.folder / entry.default
+        return kind(**values)
+
+    def _value(self, hint: Any, value: object, name: str) -> object:
+        """Convert one setting, or record an error and return None."""
+        if is_dataclass(hint):
+            if isinstance(value, dict):
+                return self.table(hint, value, name, {})
+            error = f"expected a [{name}] table"
+        elif get_origin(hint) is tuple and is_dataclass(kind := get_args(hint)[0]):
+            if isinstance(value, list) and all(isinstance(each, dict) for each in value):
+                before = len(self.errors)
+                rows = [self.table(kind, row, f"{name}[{n}]", {}) for n, row in enumerate(value)]
+                return tuple(rows) if len(self.errors) == before else None
+            error = f"expected [[{name}]] tables"
+        elif get_origin(hint) is Literal:
+            if value in get_args(hint):
+                return value
+            choices = ", ".join(each or '""' for each in get_args(hint))
+            error = f"is {value!r}, expected one of {choices}"
+        elif hint is Path:
+            if isinstance(value, str) and (value or self.empty_paths):
+                return self.folder / value
+            error = f"expected {_EXPECTED[Path]}"
+        else:
+            if get_origin(hint) is dict and isinstance(value, dict):
+                value = self._without_misplaced(value, name)
+            if (converted := _convert(hint, value)) is not None:
+                return converted
+            error = f"is {value!r}, expected {self.expected.get(name, _EXPECTED[hint])}"
+        self.errors.append(f"{name}: {error}")
+        return None
+
+    def _without_misplaced(self, table: dict[str, object], header: str) -> dict[str, object]:
+        """Report and remove top-level settings that appear in a table with free-form keys."""
+        misplaced = [name for name in table if name in _names(self.root)]
+        self.errors += [f"{header}.{name}: {self._unknown(name, header, [])}" for name in misplaced]
+        return {name: value for name, value in table.items() if name not in misplaced}
+
+    def _unknown(self, name: str, header: str, known: list[str]) -> str:
+        """Explain an unknown setting. A common cause is a line appended to the file, which TOML
+        assigns to the last [table] above it.
+        """
+        if header and name in _names(self.root):
+            self.unread.add(name)
+            table, is_array, _ = header.partition("[")
+            shown = f"[[{table}]]" if is_array else f"[{table}]"
+            return (
+                f"is a top-level setting, but it appears inside {shown}: move it above the first "
+                "table header"
+            )
+        for table, hint in get_type_hints(self.root).items():
+            if is_dataclass(hint) and name in _names(hint):
+                return f"belongs in the [{table}] table"
+        similar = get_close_matches(name.lower(), known, 1)
+        return "unknown setting" + "".join(f" (did you mean {each!r}?)" for each in similar)
+
+
+def _convert(hint: Any, value: object) -> object:
+    """Convert a value to a scalar, list or mapping type, or return None if it does not fit.
+
+    Unambiguous spellings such as "12", 12.0 and "yes" are accepted. A boolean is not a number.
+    """
+    if type(value) is hint:
+        return value
+    if hint is int and isinstance(value, bool):
+        return None
+    from pydantic import TypeAdapter, ValidationError  # slow to import, and rarely needed
+
+    try:
+        return TypeAdapter(hint).validate_python(value)
+    except ValidationError:
+        return None
+
+
+def _without_none(hint: Any) -> Any:
+    """Return `X` for `X | None`. TOML has no null, so None can only be a default."""
+    if get_origin(hint) is UnionType:
+        return next(each for each in get_args(hint) if each is not NoneType)
+    return hint
+
+
+def _names(kind: Any) -> list[str]:
+    return [entry.name for entry in fields(kind)]

@@ -19,10 +19,11 @@ from tallystick.network.transport.peer_connections import pin_fault
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.node.config import ConfigError, NodeConfig, load_config
+from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.preflight import peers_of
 from tallystick.node.storage.folder_contents import is_unused
 from tallystick.node.storage.key_sources import make_key_file
+from tallystick.server.config import ConfigError
 
 _OWN_PLACES: Final[Mapping[str, int | str]] = {
     "tls_key": "keys/tls.key",

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json
-from tallystick.node.config import ConfigError, NodeConfig, load_config
+from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.backup.manifest import GENESIS, MANIFEST, read_manifest
 from tallystick.node.maintenance.backup.restore import fill
@@ -68,10 +68,7 @@ def locate_ledger(
     if target is not None and target.is_file():
         config = target
     if config is not None:
-        try:
-            settings = load_config(config)
-        except ConfigError as error:
-            raise OperationalError(f"{config}: {'; '.join(error.errors)}") from None
+        settings = load_config(config)
         genesis_file, archive = read_genesis(settings.genesis), settings.storage.archive
         return LedgerLocation(settings.data, genesis_file, False, keys_of(settings), archive)
     folder = target or Path()

@@ -7,7 +7,8 @@ from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.cli.onboarding.node_setup import peer_table, write_certificate
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.config import NodeConfig, text_of
+from tallystick.node.config import NodeConfig
+from tallystick.server.config import text_of
 
 
 def add_peer(settings: NodeConfig, card: Card) -> bool:

@@ -180,7 +180,7 @@ def add_peer(
 def _certificate_in(path: Path) -> str:
     """Return only the certificates in a PEM file, which may also contain the private key."""
     from tallystick.network.transport.tls import extract_certificates
-    from tallystick.node.config import text_of
+    from tallystick.server.config import text_of
 
     try:
         return extract_certificates(text_of(path.read_bytes()).encode()).decode()

@@ -21,7 +21,8 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.network.wire.text_checks import is_name
-from tallystick.node.config import PEERS_MAX, text_of
+from tallystick.node.config import PEERS_MAX
+from tallystick.server.config import text_of
 
 CARD_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a node descriptor. A generated certificate takes about 600 bytes."""

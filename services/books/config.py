@@ -3,22 +3,19 @@
 Unknown settings are errors, and all errors are reported together. Paths are relative to the file.
 """
 
-import tomllib
-from dataclasses import MISSING, dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.config import describe_toml_error
+from tallystick.server.config import load_settings
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.settings import PER_S_MAX, routes_in
 from tallystick.services.books.time_zones import zone_of
 
 LogLevel = Literal["debug", "info", "warning", "error"]
-BYTES_MAX: Final = 256 * 1024
 CACHE_MB_MAX: Final = 4_096
 KEEP_YEARS_MAX: Final = 100
-_LEVELS: Final = ("debug", "info", "warning", "error")
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,92 +104,38 @@ class BooksConfig:
 
 def load_config(path: Path) -> BooksConfig:
     """Load and validate a configuration file. Raises `OperationalError` listing every problem."""
-    found, faults = _read(document_in(path), path.parent)
-    if faults:
-        raise OperationalError(f"{path}: " + "; ".join(faults))
-    return BooksConfig(**found)
+    return load_settings(path, BooksConfig, _validation_errors)
 
 
-def document_in(path: Path) -> dict[str, Any]:
-    """Read and parse a TOML file. Raises `OperationalError` if it is unreadable, invalid or too
-    large.
-    """
-    try:
-        with path.open("rb") as file:
-            content = file.read(BYTES_MAX + 1)
-        if len(content) > BYTES_MAX:
-            raise OperationalError(f"{path} is larger than {BYTES_MAX} bytes")
-        return tomllib.loads(content.decode("utf-8-sig"))
-    except OSError as error:
-        raise OperationalError(f"{path}: {error.strerror}") from None
-    except ValueError as error:
-        raise OperationalError(f"{path} is not valid TOML: {describe_toml_error(error)}") from None
-
-
-def _read(document: dict[str, Any], folder: Path) -> tuple[dict[str, Any], list[str]]:
-    """Convert a parsed TOML document into `BooksConfig` arguments. Also return any errors."""
-    known = {field.name: field for field in fields(BooksConfig)}
-    faults = [f"unknown setting {name!r}" for name in sorted(set(document) - set(known))]
-    found: dict[str, Any] = {}
-    for name, field in known.items():
-        if name not in document:
-            if field.default is MISSING:
-                faults.append(f"{name} is missing")
-            continue
-        value, kind = document[name], str(field.type)
-        wanted = _WANTED.get(kind, (str, "a string"))
-        if not isinstance(value, wanted[0]) or (wanted[0] is int and isinstance(value, bool)):
-            faults.append(f"{name} must be {wanted[1]}, not {value!r}")
-        elif "Path" in kind:
-            found[name] = folder / str(value)
-        elif isinstance(value, list):
-            if not all(isinstance(each, str) for each in value):
-                faults.append(f"{name} must contain only strings")
-            found[name] = tuple(value)
-        else:
-            found[name] = value
-    faults += _wrong(found)
-    return found, faults
-
-
-_WANTED: Final[dict[str, tuple[type, str]]] = {
-    str(int): (int, "an integer"),
-    str(bool): (bool, "true or false"),
-    str(tuple[str, ...]): (list, "a list of strings"),
-}
-
-
-def _wrong(found: dict[str, Any]) -> list[str]:
-    faults = []
-    if "jwks" not in found and "issuers" not in found:
-        faults.append("either jwks or issuers must be set, so that clients can authenticate")
-    if not 0 <= found.get("api_port", 0) <= 65_535:
-        faults.append(f"api_port must be between 0 and 65535, not {found['api_port']}")
-    if found.get("log_level", "info") not in _LEVELS:
-        faults.append(f"log_level must be one of {', '.join(_LEVELS)}, not {found['log_level']!r}")
+def _validation_errors(config: BooksConfig) -> list[str]:
+    """Return the configuration errors that type checking cannot detect."""
+    errors = []
+    if config.jwks is None and config.issuers is None:
+        errors.append("either jwks or issuers must be set, so that clients can authenticate")
     for name, lowest, highest in (
+        ("api_port", 0, 65_535),
         ("cache_mb", 0, CACHE_MB_MAX),
         ("keep_years", 0, KEEP_YEARS_MAX),
         ("requests_per_s", 1, PER_S_MAX),
         ("bank_requests_per_s", 0, PER_S_MAX),
     ):
-        if not lowest <= found.get(name, lowest) <= highest:
-            faults.append(f"{name} must be between {lowest} and {highest}, not {found[name]}")
+        if not lowest <= (value := getattr(config, name)) <= highest:
+            errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
     for name in ("cache", "limits_store"):
         try:
-            if found.get(name):
-                redis_address(found[name], Path())
+            if url := getattr(config, name):
+                redis_address(url, Path())
         except OperationalError as error:
-            faults.append(f"{name}: {error}")
+            errors.append(f"{name}: {error}")
     try:
-        routes_in(found.get("route_requests_per_s", ""))
+        routes_in(config.route_requests_per_s)
     except OperationalError as error:
-        faults.append(str(error))
+        errors.append(str(error))
     try:
-        zone_of(found.get("time_zone", "UTC"))
+        zone_of(config.time_zone)
     except ValueError as why:
-        faults.append(f"time_zone is {found['time_zone']!r}, {why}")
-    return faults
+        errors.append(f"time_zone is {config.time_zone!r}, {why}")
+    return errors
 
 
 def database_url(config: BooksConfig, folder: Path) -> str:

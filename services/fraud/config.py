@@ -4,18 +4,15 @@ Unknown fields are errors, and all errors are reported together. Paths are relat
 """
 
 import re
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Final, Literal
-
-from pydantic import ConfigDict
+from typing import Any, Final, Literal
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.config import document_in
+from tallystick.server.config import load_settings
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.service_settings import settings_from
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -31,8 +28,6 @@ _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 @dataclass(frozen=True, slots=True)
 class FraudConfig:
     """The settings in `fraud.toml`."""
-
-    __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
 
     models: Path = Path("models")
     """Directory that holds the models and the decision log."""
@@ -73,22 +68,17 @@ class FraudConfig:
         return {name: bytes.fromhex(key) for name, key in self.people.items()}
 
 
-_SETTINGS: Final = tuple(each.name for each in fields(FraudConfig))
-_TYPE_HINTS: Final = {
-    "listen": 'must be a string such as "127.0.0.1:7692"',
-    "notice_from": "must be an integer percentage from 1 to 100, such as 75",
+_EXPECTED: Final = {
+    "listen": 'a string such as "127.0.0.1:7692"',
+    "notice_from": "an integer percentage from 1 to 100, such as 75",
 }
 
 
 def load_config(path: Path) -> FraudConfig:
     """Load and validate fraud.toml. Raise `OperationalError` listing every problem found."""
-    document = _normalize(document_in(path))
-    people = document.get("people")
-    if below := [each for each in _SETTINGS if isinstance(people, dict) and each in people]:
-        raise OperationalError(
-            f"{path}: {', '.join(below)}: move these settings above the [people] section"
-        )
-    return settings_from(document, path, FraudConfig, _validation_errors, _TYPE_HINTS)
+    return load_settings(
+        path, FraudConfig, _validation_errors, normalize=_normalize, expected=_EXPECTED
+    )
 
 
 def open_ledger(config: FraudConfig) -> Books:

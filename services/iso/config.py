@@ -6,21 +6,16 @@ Unknown fields are errors, and faults are told together. Paths are relative to t
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import ClassVar, Final, Literal
-
-from pydantic import ConfigDict
+from typing import Final, Literal
 
 from tallystick.network.iso20022.identifier_codes import bic_fault
-from tallystick.services.books.config import document_in
-from tallystick.services.books.service_settings import settings_from
+from tallystick.server.config import load_settings
 from tallystick.services.iso.bank_codes import BANK_CODE
 
 
 @dataclass(frozen=True, slots=True)
 class IsoConfig:
     """See the module."""
-
-    __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
 
     books: Path
     """The books' books.toml: the bank's store, the keys of people, the network, and who may ask."""
@@ -83,7 +78,7 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 
 def load_config(path: Path) -> IsoConfig:
     """Return the configuration in a file; `OperationalError` names every fault of it."""
-    return settings_from(document_in(path), path, IsoConfig, _wrong)
+    return load_settings(path, IsoConfig, _wrong)
 
 
 def _wrong(config: IsoConfig) -> list[str]:

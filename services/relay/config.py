@@ -7,12 +7,9 @@ Secrets are stored in separate files.
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar, Final, Literal
+from typing import Final, Literal
 
-from pydantic import ConfigDict
-
-from tallystick.services.books.config import document_in
-from tallystick.services.books.service_settings import settings_from
+from tallystick.server.config import load_settings
 
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,200}")
 _BROKER: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+)(:[0-9]{1,5})?")
@@ -21,8 +18,6 @@ _BROKER: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+)(:[0-9]{1,5})?
 @dataclass(frozen=True, slots=True)
 class RelayConfig:
     """The settings in `relay.toml`."""
-
-    __pydantic_config__: ClassVar[ConfigDict] = ConfigDict(extra="forbid")
 
     books: Path
     """Path to books.toml, which identifies the books database and its network."""
@@ -84,12 +79,12 @@ class RelayConfig:
         return self.tls or any((self.tls_ca, self.tls_certificate, self.tls_key))
 
 
-_TYPE_HINTS: Final = {"brokers": 'must be a list, such as ["127.0.0.1:9092"]'}
+_EXPECTED: Final = {"brokers": 'a list, such as ["127.0.0.1:9092"]'}
 
 
 def load_config(path: Path) -> RelayConfig:
     """Load and validate relay.toml. Raise `OperationalError` listing every problem found."""
-    return settings_from(document_in(path), path, RelayConfig, _validation_errors, _TYPE_HINTS)
+    return load_settings(path, RelayConfig, _validation_errors, expected=_EXPECTED)
 
 
 def _validation_errors(config: RelayConfig) -> list[str]:

@@ -14,7 +14,7 @@ from tallystick.cli.ledger.commands import ledger_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.composition import compose_node
-from tallystick.node.config import ConfigError, load_config
+from tallystick.node.config import load_config
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
@@ -22,6 +22,7 @@ from tallystick.node.storage.key_sources import make_key_file, open_key
 from tallystick.node.storage.keyring import head_of, is_sealed
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.store_factory import open_store
+from tallystick.server.config import ConfigError
 
 RUNNER = CliRunner()
 ROWS = {b"t%04d" % number: b"%d" % number for number in range(700)}

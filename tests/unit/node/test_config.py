@@ -7,15 +7,14 @@ from typing import Any
 import pytest
 
 from tallystick.node.config import (
-    CONFIG_BYTES_MAX,
     PEERS_MAX,
-    ConfigError,
     NodeConfig,
     PeerConfig,
     StorageConfig,
     changes,
     load_config,
 )
+from tallystick.server.config import CONFIG_BYTES_MAX, ConfigError
 
 MEMBER = """
 id = 0
@@ -109,9 +108,9 @@ def test_all_faults_are_named_at_once(folder: Path) -> None:
     ("line", "sentence"),
     [
         ("id = true", "id: is True, expected an integer"),
-        ("id = 1.0", "id: is 1.0, expected an integer"),
+        ("id = 1.5", "id: is 1.5, expected an integer"),
         ('data = ""', "data: expected a quoted path"),
-        ("metrics_open_on_loopback = 1", "metrics_open_on_loopback: is 1, expected true or false"),
+        ("metrics_open_on_loopback = 2", "metrics_open_on_loopback: is 2, expected true or false"),
         ("peers = 3", "peers: expected [[peers]] tables"),
     ],
 )
@@ -155,8 +154,8 @@ def test_numbers_are_taken_at_their_bounds_and_refused_beyond(
 def test_a_member_votes_and_an_observer_holds_no_key_that_does(folder: Path) -> None:
     config = good(folder)
     assert replace(config, vote_key=None, guard=None).validate() == [
-        "vote_key is missing; it is required for a validator",
-        "guard is missing; it is required for a validator",
+        "vote_key is missing; it is required for a validator (role member)",
+        "guard is missing; it is required for a validator (role member)",
     ]
     observer = replace(config, role="observer", id=1_000)
     assert observer.validate() == [

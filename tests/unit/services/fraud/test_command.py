@@ -105,11 +105,11 @@ def test_a_score_and_a_key_may_be_written_as_elsewhere(office: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "fault"),
     [
-        ("modles = 'x'", "no setting 'modles' (but 'models')"),
-        ("[people]\nkeystore = 'score.json'", "keystore: move these settings above the [people]"),
+        ("modles = 'x'", "modles: unknown setting (did you mean 'models'?)"),
+        ("[people]\nkeystore = 'score.json'", "people.keystore: is a top-level setting"),
         ("listen = 'http://127.0.0.1:7692'", "is not HOST:PORT"),
         ("listen = '127.0..1:7692'", "is not HOST:PORT"),
-        ("notice_from = 0.75", "notice_from: must be an integer percentage"),
+        ("notice_from = 0.75", "notice_from: is 0.75, expected an integer percentage"),
         ("trusted_until = 'abc'", "trusted_until in fraud.toml does not match any decision"),
         (f"[people]\na = '{'02' * 33}'\nb = '02 {'02' * 32}'", "the key of 'b' must be 66"),
         (f"[people]\na = '{'02' * 33}'\nb = '0x{'02' * 33}'", "two names have the same key"),

@@ -31,7 +31,7 @@ def test_a_file_that_is_not_there_and_a_fault_in_one_are_sentences(tmp_path: Pat
     file.write_text('books = "books.toml"\nbroker = "kafka:9092"\n')
     code, printed = said("topics", "--config", str(file))
     assert code == 1
-    for part in ("there is no setting 'broker'", "brokers is missing"):
+    for part in ("broker: unknown setting", "brokers: is missing"):
         assert part in printed
 
 

@@ -32,7 +32,7 @@ def test_every_fault_is_named_at_once(file: Path) -> None:
     )
     with pytest.raises(OperationalError) as said:
         load_config(file)
-    for part in ("books is missing", "there is no setting 'prefix'", "sasl: "):
+    for part in ("books: is missing", "prefix: unknown setting", "sasl: "):
         assert part in str(said.value)
     file.write_text(LEAST + 'topic = "a b"\npartitions = 0\nsasl = "PLAIN"\nlisten = "here"\n')
     with pytest.raises(OperationalError) as said:
@@ -79,5 +79,5 @@ def test_a_value_of_another_kind_is_told_in_words_for_people(file: Path) -> None
     file.write_text('books = "books.toml"\nbrokers = "kafka:9092"\nparticipant = "bank-a"\n')
     with pytest.raises(OperationalError) as said:
         load_config(file)
-    assert 'brokers: must be a list, such as ["127.0.0.1:9092"]' in str(said.value)
-    assert "participant: is a whole number" in str(said.value)
+    assert "brokers: is 'kafka:9092', expected a list, such as" in str(said.value)
+    assert "participant: is 'bank-a', expected an integer" in str(said.value)
