@@ -25,6 +25,7 @@ from tallystick.cli.alerts.prometheus_config import (
     prometheus_file,
     rules_file,
 )
+from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError
@@ -204,7 +205,7 @@ def _target(kind: str, entry: EndpointEntry, certificate: bytes) -> Target:
     parts = urlsplit(entry.url)
     host = parts.hostname or ""
     port = parts.port or 443
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = str(HostPort(host, port))
     file = f"{CERTIFICATES}/{quote(entry.name, safe='')}.crt"
     return Target(kind, entry.name, address, file, _server_name(entry.name, host, certificate))
 

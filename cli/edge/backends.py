@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from cryptography import x509
 
+from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport.network_file import EndpointEntry
 
@@ -26,15 +27,8 @@ _HOST: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
-    """A host and TCP port."""
-
-    host: str
-    """A validated IP address or DNS name."""
-    port: int
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+class Address(HostPort):
+    """A TCP port and a validated IP address or DNS name."""
 
     @property
     def is_name(self) -> bool:

@@ -14,6 +14,7 @@ import typer
 from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bearer_token
 from tallystick.cli.options import Config, Json, settings_of
 from tallystick.cli.output import fail, print_result
+from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
@@ -185,7 +186,7 @@ def _run(
     async def build() -> "AssembledNode":
         return compose(settings)
 
-    address = f"https://{bracketed(settings.api_host)}:{settings.api_port}"
+    address = f"https://{HostPort(settings.api_host, settings.api_port)}"
     output = LogOutput(partial(os.write, 1))  # an unread stdout must not block the node
 
     def ready() -> None:
@@ -205,11 +206,6 @@ def _run(
     LOG.finish()
     detach_output()
     raise typer.Exit(code)
-
-
-def bracketed(host: str) -> str:
-    """Format a host for use in a URL, with brackets around an IPv6 address."""
-    return f"[{host}]" if ":" in host else host
 
 
 @node_app.command("status")

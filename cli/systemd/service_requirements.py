@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import tallystick
 from tallystick.cli.systemd.symlinks import resolve_safely
 from tallystick.cli.systemd.unit_files import Service
+from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import genesis_of
@@ -156,7 +157,6 @@ def web3_service(settings: BooksConfig, config: Path, name: str, host: str, port
 def relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
     """Return the service definition of the relay, which reads the books database."""
     config, books = config.resolve(), settings.books.resolve()
-    _, _, port = settings.listen.rpartition(":")
     secrets = (settings.password, settings.tls_key)
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -168,7 +168,7 @@ def relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
         code=code(),
         writable=_folder_of(load_books(books).database, books),
         private=tuple(resolve_safely(path) for path in secrets if path is not None),
-        ports=(int(port or 0),),
+        ports=(_port_of(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
         tells=False,
     )
@@ -178,7 +178,6 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
     """Return the service definition of the ISO 20022 gateway, which uses the books database."""
     config, books = config.resolve(), settings.books.resolve()
     known = load_books(books)
-    _, _, port = settings.listen.rpartition(":")
     secrets = settings.keystore, settings.password, settings.token, known.tls_key, known.token
     card = (settings.card_keys,) if settings.hand_over else ()
     folders = (resolve_safely(settings.folder), *_written_by_books(known, books))
@@ -192,7 +191,7 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in (*secrets, *card)),
-        ports=(int(port or 0),),
+        ports=(_port_of(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
         tells=False,
     )
@@ -214,7 +213,6 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
                     f"the service can write to {folder} and could therefore modify {kept}; put "
                     "`state` and the books database in separate directories"
                 )
-    _, _, port = settings.listen.rpartition(":")
     secrets = (settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -227,7 +225,7 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in secrets if path is not None),
         readable=(resolve_safely(settings.models),),
-        ports=(int(port),),
+        ports=(_port_of(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,
         tells=False,
     )
@@ -294,3 +292,8 @@ def _folder_of(url: str, config: Path) -> tuple[Path, ...]:
     """Return the directory of a SQLite database, or an empty tuple for a database server."""
     file = url.removeprefix("sqlite:///")
     return () if file == url else (resolve_safely(config.parent / file).parent,)
+
+
+def _port_of(listen: str) -> int:
+    """Return the port of a `listen` setting, or 0 if the setting is empty."""
+    return HostPort.parse(listen).port if listen else 0

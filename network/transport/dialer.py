@@ -18,6 +18,7 @@ from aiohttp import (
     web,
 )
 
+from tallystick.common.address import HostPort
 from tallystick.network.handshake import HEARTBEAT_SECONDS
 from tallystick.network.transport.connection import CLOSE_SECONDS_MAX
 from tallystick.network.wire import bounds
@@ -31,7 +32,7 @@ async def connect(session: ClientSession, host: str, port: int) -> ClientWebSock
     """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
     async with asyncio.timeout(DIAL_SECONDS_MAX):
         return await session.ws_connect(
-            f"wss://{_bracketed(host)}:{port}{PATH}",
+            f"wss://{HostPort(host, port)}{PATH}",
             max_msg_size=bounds.FRAME_BYTES_MAX + 1,
             heartbeat=HEARTBEAT_SECONDS,
             compress=0,
@@ -60,7 +61,3 @@ def explain_dial_error(error: Exception) -> str:
             f"({why})"
         )
     return why
-
-
-def _bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host else host

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.address import url_host
 from tallystick.network.transport.tls import make_identity
 from tallystick.network.wire.errors import OperationalError
 
@@ -60,7 +61,7 @@ def found_books(plan: BooksPlan) -> dict[str, object]:
         port=plan.port,
     )
     (plan.folder / "books.toml").write_text(text, "utf-8")
-    host = f"[{plan.host}]" if ":" in plan.host else plan.host
+    host = url_host(plan.host)
     return {
         "name": plan.name,
         "url": f"https://{host}:{plan.port}",

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from tallystick.common.address import address_errors
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.services.books.config import load_config as load_books
@@ -19,9 +20,6 @@ from tallystick.wallet.transport.network_file import NetworkFile
 KEY_BYTES: Final = 33
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 _KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
-_LISTEN: Final = re.compile(
-    r"(\[[0-9a-fA-F:.]+\]|[\w-]{1,63}(\.[\w-]{1,63})*):([0-9]{1,5})", re.ASCII
-)
 _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 
 
@@ -40,6 +38,7 @@ class FraudConfig:
     keystore: Path | None = None
     """Keystore file with the key of `account`."""
     password_file: Path | None = None
+    """File that contains only the keystore's password."""
     listen: str = "127.0.0.1:7692"
     """Address that serves score requests, `/readyz` and `/metrics`. It has no TLS or
     authentication, so any client that can reach it can request scores.
@@ -53,6 +52,7 @@ class FraudConfig:
     ledger at every start.
     """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    """Minimum level to log."""
     trusted_until: str = ""
     """The `last decision` hash that `fraud models` printed before a person left or changed their
     key. Decisions up to that one remain valid.
@@ -134,7 +134,4 @@ def _validation_errors(config: FraudConfig) -> list[str]:
         faults.append("account: must be 40 hex digits")
     if not 1 <= config.notice_from <= 100:
         faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
-    listen = _LISTEN.fullmatch(config.listen)
-    if listen is None or int(listen[3]) > 65_535:
-        faults.append(f"listen: {config.listen!r} is not HOST:PORT, such as 127.0.0.1:7692")
-    return faults
+    return faults + address_errors("listen", config.listen)

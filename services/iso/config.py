@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
+from tallystick.common.address import address_errors
 from tallystick.network.iso20022.identifier_codes import bic_fault
 from tallystick.server.config import load_settings
 from tallystick.services.iso.bank_codes import BANK_CODE
@@ -70,6 +71,7 @@ class IsoConfig:
     hold_for_s: int = 0
     """Seconds after which a held payment expires; 0: as late as the network allows."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    """Minimum level to log."""
 
 
 _BIC: Final = re.compile(r"[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}([A-Z0-9]{3})?")
@@ -107,7 +109,6 @@ def _wrong(config: IsoConfig) -> list[str]:
         faults.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:
         faults.append("hold_for_s has no effect without may_wait = true")
-    host, colon, port = config.listen.rpartition(":")
-    if config.listen and not (host and colon and port.isdecimal() and int(port) < 65_536):
-        faults.append(f"listen: {config.listen!r} is not HOST:PORT")
+    if config.listen:
+        faults += address_errors("listen", config.listen)
     return faults

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
+from tallystick.common.address import address_errors
 from tallystick.server.config import load_settings
 
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,200}")
@@ -65,6 +66,7 @@ class RelayConfig:
     sasl: Literal["", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] = ""
     """The SASL mechanism, or empty for no SASL authentication."""
     user: str = ""
+    """The SASL user name."""
     password: Path | None = None
     """File that contains only the password."""
 
@@ -73,6 +75,7 @@ class RelayConfig:
     server.
     """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
+    """Minimum level to log."""
 
     @property
     def encrypted(self) -> bool:
@@ -111,7 +114,6 @@ def _validation_errors(config: RelayConfig) -> list[str]:
         faults.append("tls_certificate and tls_key must be set together")
     if bool(config.sasl) != bool(config.user and config.password):
         faults.append("sasl, user and password must be set together")
-    host, colon, port = config.listen.rpartition(":")
-    if config.listen and not (host and colon and port.isdecimal() and int(port) < 65_536):
-        faults.append(f"listen: {config.listen!r} is not HOST:PORT")
+    if config.listen:
+        faults += address_errors("listen", config.listen)
     return faults

@@ -1,0 +1,51 @@
+"""Parses and formats `HOST:PORT` addresses, in which an IPv6 host is written in brackets."""
+
+import re
+from dataclasses import dataclass
+from typing import Final, Self
+
+_HOST_PORT: Final = re.compile(r"([^\s/]+):(\d{1,5})")
+PORT_MAX: Final = 65_535
+
+
+@dataclass(frozen=True, slots=True)
+class HostPort:
+    """A host and TCP port. `str()` gives the form used in URLs and settings files."""
+
+    host: str
+    """An IP address without brackets, or a DNS name."""
+    port: int
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse `HOST:PORT`. Raises `ValueError` if `text` is malformed."""
+        match = _HOST_PORT.fullmatch(text)
+        if match is None or int(match[2]) > PORT_MAX or not _is_encodable(match[1]):
+            raise ValueError(f"{text!r} is not HOST:PORT, such as 127.0.0.1:8000")
+        return cls(match[1].strip("[]"), int(match[2]))
+
+    def __str__(self) -> str:
+        return f"{url_host(self.host)}:{self.port}"
+
+
+def url_host(host: str) -> str:
+    """Format a host for use in a URL, with brackets around an IPv6 address."""
+    return f"[{host}]" if ":" in host else host
+
+
+def address_errors(setting: str, text: str) -> list[str]:
+    """Return the validation errors of a `HOST:PORT` setting, or an empty list if it is valid."""
+    try:
+        HostPort.parse(text)
+    except ValueError as error:
+        return [f"{setting}: {error}"]
+    return []
+
+
+def _is_encodable(host: str) -> bool:
+    """Return False for a host with an empty or overlong label, which the resolver cannot encode."""
+    try:
+        host.encode("idna")
+    except UnicodeError:
+        return False
+    return True
