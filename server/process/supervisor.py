@@ -1,4 +1,4 @@
-"""Process lifecycle of a node: starts its components in order, stops them in reverse order and
+"""Lifecycle of a server process: starts its components in order, stops them in reverse order and
 returns the exit code.
 
 SIGTERM or SIGINT triggers a graceful shutdown, and a second signal kills the process. SIGHUP
@@ -7,6 +7,8 @@ reloads the configuration, or shuts down gracefully if the controlling terminal 
 A halt also stops the components, to keep durable state intact, and exits with `EXIT_HALTED` so that
 the node is not restarted automatically. A failed background task causes the same shutdown with an
 exit code that allows an immediate restart.
+
+Services that are built around one main task use `Supervisor.run_task` and `run_service`.
 """
 
 import asyncio
@@ -17,7 +19,7 @@ import resource
 import signal
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import Any, Final, Protocol
@@ -28,6 +30,7 @@ import uvloop
 from tallystick.common.background_tasks import DIED
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.huge_pages import use_large_pages
+from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.sd_notify import notify_service_manager
 
 EXIT_OK: Final = 0
@@ -73,20 +76,30 @@ _log = structlog.get_logger("supervisor")
 
 @dataclass(frozen=True, slots=True)
 class NodeComponent:
-    """A node component with its start and stop functions."""
+    """A part of a server process, with its start and stop functions."""
 
     name: str
     start: Callable[[], Awaitable[None]]
     stop: Callable[[], Awaitable[None]]
 
 
+async def no_op() -> None:
+    """Do nothing. Used as the start function of a component that opens on first use."""
+
+
+async def _never_halts() -> str:
+    """Wait forever. Only a node can halt, because only it has votes and a ledger to protect."""
+    await asyncio.Event().wait()
+    return ""
+
+
 class Supervisor:
-    """Runs a node's components until a signal arrives or the node halts."""
+    """Runs a process's components until a signal arrives or the node halts."""
 
     def __init__(
         self,
-        parts: Sequence[NodeComponent],
-        wait_halted: Callable[[], Awaitable[str]],
+        parts: Sequence[NodeComponent] = (),
+        wait_halted: Callable[[], Awaitable[str]] = _never_halts,
         reread: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the supervisor. `wait_halted` returns the reason once the node has halted
@@ -106,13 +119,8 @@ class Supervisor:
         """Start the components, call `ready`, wait for shutdown and return the exit code. If a
         component fails to start, stop the earlier ones and re-raise its error.
         """
-        started: list[NodeComponent] = []
         asyncio.get_running_loop().set_exception_handler(self._on_error)
-        try:
-            for part in self._parts:
-                await part.start()
-                started.append(part)
-                _log.info("started", part=part.name)
+        async with self._components():
             with self._signals():  # immediately, because the API is already serving
                 tune_collector()
                 _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
@@ -123,6 +131,44 @@ class Supervisor:
                 if _Process.ending is not None:
                     _Process.ending.put(code)
                 return code
+
+    async def run_task(
+        self,
+        work: Callable[[asyncio.Event], Coroutine[object, object, object]],
+        grace_s: float = 0.0,
+    ) -> None:
+        """Start the components and run `work` until it ends or a shutdown is requested.
+
+        `work` receives an event that is set on shutdown, and is cancelled `grace_s` seconds later.
+        Its exceptions are re-raised after the components have stopped.
+
+        Unlike `run`, this does not notify systemd, and repeated signals do not kill the process.
+        The block follower is a child process: it inherits its parent's notification socket, and
+        may get a signal from both its parent and the terminal.
+        """
+        with self._signals(second_kills=False):
+            async with self._components():
+                task = asyncio.create_task(work(self._stop_asked))
+                asked = asyncio.create_task(self._stop_asked.wait())
+                try:
+                    await asyncio.wait((task, asked), return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait([task], timeout=grace_s)
+                finally:
+                    asked.cancel()
+                    task.cancel()
+                    await asyncio.wait([task])
+                if not task.cancelled():
+                    task.result()
+
+    @contextlib.asynccontextmanager
+    async def _components(self) -> AsyncIterator[None]:
+        started: list[NodeComponent] = []
+        try:
+            for part in self._parts:
+                await part.start()
+                started.append(part)
+                _log.info("started", part=part.name)
+            yield
         finally:
             for part in reversed(started):
                 await _stop(part)
@@ -153,7 +199,7 @@ class Supervisor:
         self.ask_to_stop()
 
     @contextlib.contextmanager
-    def _signals(self) -> Iterator[None]:
+    def _signals(self, second_kills: bool = True) -> Iterator[None]:
         loop = asyncio.get_running_loop()
         numbers = (signal.SIGTERM, signal.SIGINT)
         terminals = [number for number in (0, 1, 2) if os.isatty(number)]
@@ -166,8 +212,9 @@ class Supervisor:
 
         def asked(number: signal.Signals) -> None:
             _log.info("stopping", signal=number.name)
-            for each in numbers:
-                loop.remove_signal_handler(each)  # a second signal kills
+            if second_kills:
+                for each in numbers:
+                    loop.remove_signal_handler(each)
             self.ask_to_stop()
 
         for number in numbers:
@@ -224,6 +271,20 @@ def run_process(
         _Process.ending = None
         ending.put(None)
         raise
+
+
+def run_service(
+    name: str, log_level: str, main: Callable[[], Coroutine[object, object, int | None]]
+) -> int:
+    """Set up logging, run `main` on uvloop, flush the log and return the exit code. A result of
+    None means success.
+    """
+    configure_logging(name, log_level)
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(main()) or EXIT_OK
+    finally:
+        LOG.finish()
 
 
 def raise_open_files() -> None:

@@ -7,7 +7,6 @@ restarts it if it exits, and stops it on shutdown.
 
 import asyncio
 import os
-import signal
 import sys
 import time
 from collections.abc import Callable
@@ -18,9 +17,16 @@ from typing import Final
 
 import structlog
 
+from tallystick.common.address import HostPort
 from tallystick.common.background_tasks import in_background
 from tallystick.server.process.log_setup import LOG, configure_logging
-from tallystick.server.process.supervisor import NodeComponent, Supervisor, run_process
+from tallystick.server.process.supervisor import (
+    NodeComponent,
+    Supervisor,
+    no_op,
+    run_process,
+    run_service,
+)
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.historical_proofs.jobs import add_wish
@@ -62,15 +68,15 @@ def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[
         database = open_books(config, source)
         server = await server_of(config, source, database)
         follower = Follower(source)
-        parts = [NodeComponent("database", _nothing, database.close)]
+        parts = [NodeComponent("database", no_op, database.close)]
         if follow:
             parts.append(NodeComponent("follower", follower.start, follower.stop))
         parts.append(NodeComponent("server", server.start, server.stop))
-        return Supervisor(parts, _never)
+        return Supervisor(parts)
 
-    host = f"[{config.api_host}]" if ":" in config.api_host else config.api_host
+    address = HostPort(config.api_host, config.api_port)
     try:
-        return run_process(build, partial(ready, f"https://{host}:{config.api_port}/"))
+        return run_process(build, partial(ready, f"https://{address}/"))
     finally:
         LOG.finish()
 
@@ -83,15 +89,11 @@ def run_follower(config: BooksConfig, source: Path, with_input: bool) -> int:
     """
     from tallystick.services.books.sync.block_follower import follow
 
-    configure_logging(config.name, config.log_level)
     os.nice(NICE)
 
-    async def live() -> None:
-        stop, loop = asyncio.Event(), asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, stop.set)
+    async def live(stop: asyncio.Event) -> None:
         if with_input:
-            loop.add_reader(0, stop.set)
+            asyncio.get_running_loop().add_reader(0, stop.set)
         database = open_books(config, source)
         proving = in_background(keep_proving(source, database), "proofs of the past")
         try:
@@ -101,11 +103,7 @@ def run_follower(config: BooksConfig, source: Path, with_input: bool) -> int:
             await asyncio.wait([proving])
             await database.close()
 
-    try:
-        asyncio.run(live())
-    finally:
-        LOG.finish()
-    return 0
+    return run_service(config.name, config.log_level, lambda: Supervisor().run_task(live, END_S))
 
 
 def run_proving(
@@ -209,15 +207,3 @@ class Follower:
             pause_s = PAUSE_S if lasted_s > PAUSE_S_MAX else min(PAUSE_S_MAX, 2 * pause_s)
             log.warning("the follower exited and will be restarted", code=code, again_in_s=pause_s)
             await asyncio.sleep(pause_s)
-
-
-async def _nothing() -> None:
-    """Do nothing: the database connects on first use."""
-
-
-async def _never() -> str:
-    """Wait forever. Unlike a validator, the books service has no votes to protect and never
-    halts.
-    """
-    await asyncio.Event().wait()
-    return ""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
@@ -19,7 +20,12 @@ from tallystick.server.http.middleware import Front
 from tallystick.server.http.version import release
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
-from tallystick.server.process.supervisor import NodeComponent, Supervisor, run_process
+from tallystick.server.process.supervisor import (
+    NodeComponent,
+    Supervisor,
+    no_op,
+    run_process,
+)
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api.app import AGAIN, VOICE
@@ -94,23 +100,12 @@ def run_door(
         database = open_books(config, source)
         server = DoorServer(config, source, database, host, port)
         parts = [
-            NodeComponent("database", _nothing, database.close),
+            NodeComponent("database", no_op, database.close),
             NodeComponent("server", server.start, server.stop),
         ]
-        return Supervisor(parts, _never)
+        return Supervisor(parts)
 
-    shown = f"[{host}]" if ":" in host else host
     try:
-        return run_process(build, partial(ready, f"https://{shown}:{port}/"))
+        return run_process(build, partial(ready, f"https://{HostPort(host, port)}/"))
     finally:
         LOG.finish()
-
-
-async def _nothing() -> None:
-    """Do nothing: the database connects on first use."""
-
-
-async def _never() -> str:
-    """Wait forever. Unlike a validator, this server has no votes to protect and never halts."""
-    await asyncio.Event().wait()
-    return ""

@@ -6,21 +6,24 @@ that has no score.
 """
 
 import asyncio
-import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import structlog
-import uvloop
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
-from tallystick.server.process.log_setup import LOG, configure_logging
-from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.process.supervisor import (
+    NodeComponent,
+    Supervisor,
+    no_op,
+    run_service,
+    tune_collector,
+)
 from tallystick.services.books.database import write_once_up
 from tallystick.services.books.projection.table_generations import begin_books
 from tallystick.services.books.read_snapshot import Books
@@ -60,26 +63,14 @@ def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str],
     """Run the fraud service until SIGTERM and return the exit code. `signer` is the key of the
     account with the `score` role. `ready` is called with the listening address.
     """
-    configure_logging("fraud", config.log_level)
     sys.setswitchinterval(SWITCH_S)
-    try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_run_until_signal(config, signer, ready))
-    finally:
-        LOG.finish()
-    return 0
 
+    async def main() -> None:
+        books = open_ledger(config)
+        supervisor = Supervisor([NodeComponent("database", no_op, books.database.close)])
+        await supervisor.run_task(lambda _: serve_fraud(config, books, signer, ready))
 
-async def _run_until_signal(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> None:  # fmt: skip
-    books = open_ledger(config)
-    living = asyncio.create_task(serve_fraud(config, books, signer, ready))
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, living.cancel)
-    try:
-        with suppress(asyncio.CancelledError):
-            await living
-    finally:
-        await books.database.close()
+    return run_service("fraud", config.log_level, main)
 
 
 async def serve_fraud(
@@ -109,16 +100,16 @@ async def _resume(
     stream = ScoringStream(books, watch, ResultBuffer(until, config.notice_from * 100), answers)
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)
-    door = FraudHttpServer(stream.progress, answers, config.listen)
+    server = FraudHttpServer(stream.progress, answers, config.listen)
     try:
-        await door.start()
+        await server.start()
         tune_collector(GC_THRESHOLDS)
-        ready(door.address)
+        ready(server.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.follow())
             tasks.create_task(_poll_approvals(config, approvals, stream))
     except asyncio.CancelledError:
-        await door.stop()
+        await server.stop()
         with suppress(
             OperationalError, RecordedScoresLost
         ):  # the next start will rescore these payments
@@ -126,7 +117,7 @@ async def _resume(
             save_state(config.state, network, watch)
         raise
     finally:
-        await door.stop()
+        await server.stop()
 
 
 def _begin(connection: Connection, genesis: Genesis) -> int:

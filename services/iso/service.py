@@ -4,7 +4,6 @@ import asyncio
 import ctypes
 import fcntl
 import os
-import signal
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
@@ -15,10 +14,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-import uvloop
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.address import HostPort
 from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
@@ -28,9 +27,8 @@ from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front, Handler
-from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
-from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.process.supervisor import Supervisor, run_service, tune_collector
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.config import load_config as load_books
@@ -99,13 +97,11 @@ class Hub:
 def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
     """Take, pay and answer until SIGTERM. `source`: the configuration's file. `ready` is told the address. Returns the exit code."""
     _share_one_heap()
-    configure_logging("iso", config.log_level)
-    try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_live(config, source, ready))
-    finally:
-        LOG.finish()
-    return 0
+
+    async def main() -> None:
+        await Supervisor().run_task(lambda _: _serve(config, source, ready))
+
+    return run_service("iso", config.log_level, main)
 
 
 def _share_one_heap() -> None:
@@ -115,28 +111,26 @@ def _share_one_heap() -> None:
         mallopt(_M_ARENA_MAX, 1)
 
 
-async def _live(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> None:
-    ending, loop = asyncio.Event(), asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, ending.set)
+async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> None:
+    """Run the gateway until it is cancelled or one of its tasks ends."""
     async with open_hub(config, source) as hub:
         address = ""
         if config.listen:
-            host, _, port = config.listen.rpartition(":")
-            address = f"{host}:{await hub.server.start(host.strip('[]'), int(port))}"
+            listen = HostPort.parse(config.listen)
+            address = str(HostPort(listen.host, await hub.server.start(listen.host, listen.port)))
         tune_collector()
         ready(address)
         parts = hub.working, hub.inbox, hub.arriving, hub.notifier, hub.monitor
-        runs = [each.run() for each in parts if each is not None]
-        works = [asyncio.create_task(each) for each in runs]
-        ends = asyncio.create_task(ending.wait())
-        await asyncio.wait([ends, *works], return_when=asyncio.FIRST_COMPLETED)
-        await hub.server.stop()
-        for each in (ends, *works):
-            each.cancel()
-        for end in await asyncio.gather(*works, return_exceptions=True):
-            if isinstance(end, Exception):
-                raise end
+        tasks = [asyncio.create_task(each.run()) for each in parts if each is not None]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await hub.server.stop()  # first, because running requests depend on the tasks
+            for task in tasks:
+                task.cancel()
+            for result in await asyncio.gather(*tasks, return_exceptions=True):
+                if isinstance(result, Exception):
+                    raise result
 
 
 @asynccontextmanager

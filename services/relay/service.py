@@ -4,19 +4,23 @@ monitoring endpoint.
 
 import asyncio
 import os
-import signal
 import socket
 from collections.abc import Callable
 from secrets import token_hex
 from typing import Final
 
 import structlog
-import uvloop
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.server.process.log_setup import LOG, configure_logging
-from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.process.supervisor import (
+    EXIT_OK,
+    NodeComponent,
+    Supervisor,
+    no_op,
+    run_service,
+    tune_collector,
+)
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.relay.books_source import BooksSource
@@ -27,7 +31,7 @@ from tallystick.services.relay.errors import RelayReplaced
 from tallystick.services.relay.event_reader import EventFilter
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
-from tallystick.services.relay.publisher import Relay
+from tallystick.services.relay.publisher import Relay, RelayStatus
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -48,12 +52,7 @@ def run_relay(
     """Publish until SIGTERM, or with `once` until caught up, and return the exit code. `ready` is
     called with the monitoring address.
     """
-    configure_logging("relay", config.log_level)
-    try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(_run(config, begin, once, ready))
-    finally:
-        LOG.finish()
+    return run_service("relay", config.log_level, lambda: _run(config, begin, once, ready))
 
 
 async def _run(
@@ -77,39 +76,29 @@ async def _run(
     )
     name = source_of(chain_of(genesis_hash(genesis)), books.name)
     source = BooksSource(database, genesis, wanted)
-    relay = Relay(source, KafkaTopic(config, owner.relay), owner, name, begin)
-    door = RelayHttpServer(relay.progress, config.listen, source.newest)
-    try:
-        await door.start()
+    topic = KafkaTopic(config, owner.relay)
+    progress = RelayStatus()
+    server = RelayHttpServer(progress, config.listen, source.newest)
+
+    async def publish(ending: asyncio.Event) -> None:
         tune_collector()
-        return await _run_until_stopped(relay, once, lambda: ready(door.address))
-    finally:
-        await door.stop()
-        await database.close()
+        ready(server.address)
+        try:
+            await Relay(source, topic, owner, name, begin, progress, ending=ending).run(once)
+        except asyncio.CancelledError:
+            log.warning("ends within a transaction, which the next relay undoes")
+            raise
 
-
-async def _run_until_stopped(relay: Relay, once: bool, ready: Callable[[], None]) -> int:
-    """Run the relay until it finishes, is replaced or receives a signal, and return the exit code.
-    After a signal it has `END_S` to finish its transaction. `ready` is called once the signal
-    handlers are installed.
-    """
-    loop, publishing = asyncio.get_running_loop(), asyncio.create_task(relay.run(once))
-
-    def end() -> None:
-        relay.ending.set()
-        loop.call_later(END_S, publishing.cancel)
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, end)
-    ready()
+    parts = (
+        NodeComponent("database", no_op, database.close),
+        NodeComponent("server", server.start, server.stop),
+    )
     try:
-        await publishing
+        await Supervisor(parts).run_task(publish, END_S)
     except RelayReplaced as replaced:
         log.critical("ends", why=str(replaced))
         return EXIT_REPLACED
-    except asyncio.CancelledError:
-        log.warning("ends within a transaction, which the next relay undoes")
-    return 0
+    return EXIT_OK
 
 
 def _own_name() -> str:

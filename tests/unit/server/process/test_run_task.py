@@ -1,0 +1,72 @@
+"""`Supervisor.run_task` runs a service's main task and shuts it down on a signal."""
+
+import asyncio
+import signal
+from collections.abc import Iterator
+
+import pytest
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.process import supervisor
+from tallystick.server.process.supervisor import NodeComponent, Supervisor
+
+
+@pytest.fixture(autouse=True)
+def _restore_sighup() -> Iterator[None]:
+    before = signal.getsignal(signal.SIGHUP)
+    yield
+    signal.signal(signal.SIGHUP, before)
+
+
+def supervised(events: list[str]) -> Supervisor:
+    async def start() -> None:
+        events.append("start")
+
+    async def stop() -> None:
+        events.append("stop")
+
+    return Supervisor([NodeComponent("database", start, stop)])
+
+
+async def test_a_task_finishes_within_its_grace_period_despite_a_second_signal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    events: list[str] = []
+    monkeypatch.setattr(supervisor, "notify_service_manager", events.append)
+
+    async def work(stop: asyncio.Event) -> None:
+        signal.raise_signal(signal.SIGTERM)
+        await stop.wait()
+        assert signal.getsignal(signal.SIGTERM) != signal.SIG_DFL
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.sleep(0.01)
+        events.append("finished")
+
+    await supervised(events).run_task(work, grace_s=60)
+    assert events == ["start", "finished", "stop"]
+
+
+async def test_a_cancelled_task_cleans_up_before_the_components_stop() -> None:
+    events: list[str] = []
+
+    async def work(_: asyncio.Event) -> None:
+        signal.raise_signal(signal.SIGINT)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.01)
+            events.append("saved")
+
+    await supervised(events).run_task(work)
+    assert events == ["start", "saved", "stop"]
+
+
+async def test_an_error_of_the_task_is_raised_after_the_components_stop() -> None:
+    events: list[str] = []
+
+    async def work(_: asyncio.Event) -> None:
+        raise OperationalError("the disk is full")
+
+    with pytest.raises(OperationalError, match="disk is full"):
+        await supervised(events).run_task(work, grace_s=60)
+    assert events == ["start", "stop"]
