@@ -27,7 +27,10 @@ def test_the_schema_is_json_under_the_events_type() -> None:
 
 def test_a_file_that_is_not_there_and_a_fault_in_one_are_sentences(tmp_path: Path) -> None:
     file = tmp_path / "relay.toml"
-    assert said("run", "--config", str(file)) == (1, f"error: {file}: No such file or directory\n")
+    assert said("run", "--config", str(file)) == (
+        1,
+        f"error: {file}: cannot be read: No such file or directory\n",
+    )
     file.write_text('books = "books.toml"\nbroker = "kafka:9092"\n')
     code, printed = said("topics", "--config", str(file))
     assert code == 1
