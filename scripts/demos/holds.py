@@ -148,9 +148,9 @@ class HeldPaymentsDemo:
         )
         self.terminal.run("waiting", "list", *BANK)
         two, one = (self.waiting[name]["digest"] for name in ("let go", "refused"))
-        first, _ = self.terminal.run("waiting", "let-go", two, *self.by("desk"), last=1)
+        first, _ = self.terminal.run("waiting", "release", two, *self.by("desk"), last=1)
         still = self.state("let go")
-        second, _ = self.terminal.run("waiting", "let-go", two, *BANK, last=1)
+        second, _ = self.terminal.run("waiting", "release", two, *BANK, last=1)
         denied, _ = self.terminal.run("waiting", "deny", one, *BANK)
         self.facts |= {name: self.state(name) for name in ("let go", "refused")}
         held = self.stage.check(first == 0 and still == "interim", "one approval was not enough")

@@ -50,7 +50,7 @@ def test_nobody_pays_alone_from_an_account_of_several(network: LocalNetwork, tmp
     mine = ("--password-file", str(password), "--keystore")
     shown = run(network, "approval", "sign", str(request), *mine, str(tmp_path / "ben.json"))
     assert "8.50" in shown
-    assert "1 more must" in shown
+    assert "1 more needed" in shown
     assert "1 of 2 signatures are missing" in _failed(network, "approval", "send", str(request), *bank)  # fmt: skip
     left = said(network, "approval", "sign", str(request), *mine, str(tmp_path / "anna.json"))
     assert (left["missing"], left["transaction"]["creditor"]) == (0, creditor)

@@ -98,7 +98,7 @@ def test_a_name_that_is_unknown_or_of_two_stops_the_file_at_its_cell(
         f"Name;Konto;IBAN;Account\nLi Wei;;DE89370400440532013000;{shop}\nLi Wei;;FR1420041010050500013M02606;{other}\n"
     )
     done = run("payees", "import", "namesakes.csv", "--as", "bank-a")
-    assert (done.exit_code, "passed over: Konto" in done.stderr) == (0, True), done.output
+    assert (done.exit_code, "ignored columns: Konto" in done.stderr) == (0, True), done.output
     Path("list.csv").write_text(
         "id,creditor,amount,asset\n1,Li Wei,1,USD\n2,Nobody,1,USD\n3,DE89370400440532013001,1,USD\n"
     )

@@ -167,7 +167,7 @@ class PaymentRequestsMixin(GovernanceMixin):
                 not sign its payee credential.
         """
         found, bank = self._request_and_bank(request)
-        check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "of genesis")
+        check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "genesis")
         return found
 
     async def verify_request(

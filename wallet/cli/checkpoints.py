@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.verification_result import Check
     from tallystick.network.wire.genesis import Genesis
 
-app = typer.Typer(no_args_is_help=True, help="Show and verify quorum-signed checkpoints of the ledger history.")  # fmt: skip
+app = typer.Typer(
+    no_args_is_help=True, help="Show and verify quorum-signed checkpoints of the ledger history."
+)
 
 
 @app.command()
@@ -141,7 +143,9 @@ def audit(
                     checks.append(Check("growth", True, said))
         except Refused as refused:
             hint = "Do not trust these files. Try another source for the same network."
-            error = Untrusted(f"{tiles} of {origin_of(trusted)} does not verify: {refused.detail}", hint=hint)  # fmt: skip
+            error = Untrusted(
+                f"{tiles} of {origin_of(trusted)} does not verify: {refused.detail}", hint=hint
+            )
             fail(error, json, EXIT_NOT_VERIFIED)
         _tell(checks, {}, json)
     raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)

@@ -1,8 +1,8 @@
 """The `tallystick change` command, which describes and then applies a change file for limits,
 tiers, assets or roles.
 
-The file format is defined in docs/limits.md and `wallet.core.change_file`. `approvals` collects
-multiple signatures.
+The file format is defined in docs/guides/change-limits.md and `wallet.core.change_file`.
+`approvals` collects multiple signatures.
 """
 
 import sys
@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 @grouped
 def change(
     file: Annotated[
-        Path, typer.Argument(help="Change file, in the format described in docs/limits.md.")
+        Path,
+        typer.Argument(
+            help="Change file, in the format described in docs/guides/change-limits.md."
+        ),
     ],
     dry_run: Annotated[
         bool,
@@ -102,7 +105,10 @@ async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
 
 def _ask() -> None:
     if not sys.stdin.isatty():
-        raise BadFile("the change was not confirmed; nothing was signed", hint="Pass --yes to skip the confirmation prompt.")  # fmt: skip
+        raise BadFile(
+            "the change was not confirmed; nothing was signed",
+            hint="Pass --yes to skip the confirmation prompt.",
+        )
     if not typer.confirm("Sign and send this?", err=True):
         typer.echo("Nothing was signed or sent.", err=True)
         raise typer.Exit(1)

@@ -40,7 +40,11 @@ def new(
         write_output(path, content, private=True, replace=force)
         _show({"file": str(path), "public_key": signer.key.hex(), "address": signer.address}, json)
         if not json:
-            typer.echo("hint:  To open an account for this key: tallystick account open --as BANK --key " f"{signer.key.hex()}", err=True)  # fmt: skip
+            typer.echo(
+                "hint:  To open an account for this key: tallystick account open --as BANK --key "
+                f"{signer.key.hex()}",
+                err=True,
+            )
 
 
 @app.command("list")

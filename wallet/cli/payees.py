@@ -192,7 +192,9 @@ def import_(
                 f"ignored columns: {harmless(', '.join(payees.others))}", fg="yellow", err=True
             )
         if not payees.lines:
-            raise BadFile(f"{file}: there are no payees below the header row", hint="Nothing was changed.")  # fmt: skip
+            raise BadFile(
+                f"{file}: there are no payees below the header row", hint="Nothing was changed."
+            )
         typed = [line.texts for line in payees.lines]
 
         async def call(directory: "Payees") -> "AddedPayees":
@@ -219,7 +221,16 @@ def _stop_at(file: Path, faults: "Sequence[Fault]", json: bool) -> None:
         told = [
             {"line": each.line, "column": each.column, "sentence": str(each)} for each in faults
         ]
-        show_json({"error": {"code": "BAD_FILE", "sentence": sentence, "hint": "See the `faults` list."}, "faults": told})  # fmt: skip
+        show_json(
+            {
+                "error": {
+                    "code": "BAD_FILE",
+                    "sentence": sentence,
+                    "hint": "See the `faults` list.",
+                },
+                "faults": told,
+            }
+        )
         raise typer.Exit(USAGE)
     for fault in faults[:SHOWN_MAX]:
         typer.secho(harmless(f"{file}: {fault}"), fg="red", err=True)
@@ -231,7 +242,14 @@ def _stop_at(file: Path, faults: "Sequence[Fault]", json: bool) -> None:
 
 def _show_added(done: "AddedPayees", json: bool, dry_run: bool = False) -> None:
     if json:
-        show_json({"dry_run": dry_run, "added": done.added, "known": done.known, "replaced": done.replaced})  # fmt: skip
+        show_json(
+            {
+                "dry_run": dry_run,
+                "added": done.added,
+                "known": done.known,
+                "replaced": done.replaced,
+            }
+        )
         return
     typer.echo(f"{'would add' if dry_run else 'added'}: {done.added}")
     if done.known:

@@ -145,7 +145,7 @@ def raise_(
     prepares only the next upgrade; run it again after that one has settled.
 
     Until its outcome is known, each signed upgrade is saved as raise-….json in the current
-    directory. See docs/operating/upgrade.md.
+    directory. See docs/operations/upgrade.md.
     """
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
@@ -383,11 +383,20 @@ def _say_next(found: "NetworkLevel", level: int) -> None:
     knowing = found.knowing(level)
     lacking = [each.name for each in found.nodes if each.error is None and each.knows < level]
     if lacking:
-        typer.echo("\nthese nodes would stop at the upgrade until a newer release is installed: " f"{', '.join(lacking)}")  # fmt: skip
+        typer.echo(
+            "\nthese nodes would stop at the upgrade until a newer release is installed: "
+            f"{', '.join(lacking)}"
+        )
     if len(knowing) < found.wanted:
-        typer.echo(f"{len(knowing)} of {found.members} validators support level {level}; the upgrade " f"requires {found.wanted}")  # fmt: skip
+        typer.echo(
+            f"{len(knowing)} of {found.members} validators support level {level}; the upgrade "
+            f"requires {found.wanted}"
+        )
     else:
-        typer.echo(f"\n{len(knowing)} of {found.members} validators support level {level}, enough to " "upgrade")  # fmt: skip
+        typer.echo(
+            f"\n{len(knowing)} of {found.members} validators support level {level}, enough to "
+            "upgrade"
+        )
         typer.echo(_failures(found.survives(level)))
         typer.echo("next: tallystick network level raise --latest --as GOVERNOR")
 

@@ -45,7 +45,7 @@ ENTRIES = {
 }
 """Field names of the entries in list-valued fields."""
 
-app = typer.Typer(no_args_is_help=True, help="Fetch and verify state records, such as AML limits.")  # fmt: skip
+app = typer.Typer(no_args_is_help=True, help="Fetch and verify state records, such as AML limits.")
 app.command()(changes)
 
 
@@ -128,7 +128,7 @@ def verify(
 
 def _document(record: "ProvenRecord") -> dict[str, Any]:
     """Convert a verified record to a JSON object, with bytes as hex and fields in the order of
-    docs/formats.md, section 5.
+    docs/reference/wire-formats.md, section 5.
     """
     import msgspec
 

@@ -151,5 +151,12 @@ def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
     show_table(names, rows)
     for note in notes:
         typer.echo(harmless(note))
-    if any(node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN") for node in nodes if node.get("error")):  # fmt: skip
-        typer.echo("hint:  Authenticate with --as PARTICIPANT or --token-file FILE. Observers require " "the scope read:all.")  # fmt: skip
+    if any(
+        node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN")
+        for node in nodes
+        if node.get("error")
+    ):
+        typer.echo(
+            "hint:  Authenticate with --as PARTICIPANT or --token-file FILE. Observers require "
+            "the scope read:all."
+        )

@@ -1,8 +1,8 @@
 """Decodes an account record from the verified bytes in the state map. The AML windows are left
 undecoded.
 
-docs/formats.md defines the format. Unknown versions are rejected, so that a balance is never
-misread.
+docs/reference/wire-formats.md defines the format. Unknown versions are rejected, so that a balance
+is never misread.
 """
 
 from typing import Annotated, Any, Literal

@@ -125,12 +125,20 @@ class Reading:
         """Reject a per-payment limit that exceeds the 24-hour limit. It could never be reached, so
         one of the two is probably a typo.
         """
-        of_a_day = {(each.asset, each.tier): each for _, each in limits if each.rule == RULES["in_24_hours"]}  # fmt: skip
+        of_a_day = {
+            (each.asset, each.tier): each for _, each in limits if each.rule == RULES["in_24_hours"]
+        }
         for entry, each in limits:
             day = of_a_day.get((each.asset, each.tier))
-            if each.rule != RULES["one_payment"] or day is None or each.limit_minor <= day.limit_minor:  # fmt: skip
+            if (
+                each.rule != RULES["one_payment"]
+                or day is None
+                or each.limit_minor <= day.limit_minor
+            ):
                 continue
-            one, all_ = (grouped_amount(limit.limit_minor, limit.asset, self._terms) for limit in (each, day))  # fmt: skip
+            one, all_ = (
+                grouped_amount(limit.limit_minor, limit.asset, self._terms) for limit in (each, day)
+            )
             entry.fault(
                 "one_payment",
                 f"the per-payment limit of {one} exceeds the 24-hour limit of {all_}: correct "

@@ -146,14 +146,14 @@ def is_signed(badge: Badge, root: RootKeys, digester: Digester) -> bool:
 
 @own_errors
 def check_signed(
-    badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "of today"
+    badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "current"
 ) -> None:
     """Raise `NotSent` unless enough of the bank's keys have signed the credential. `which`
     describes the keys in the error message.
     """
     if not is_signed(badge, root, digester):
         detail = (
-            f"the payee credential is not signed by {bank}'s keys {which}, so the account "
+            f"the payee credential is not signed by {bank}'s {which} keys, so the account "
             "could belong to anyone. Unless you have already paid, ask the payee for a "
             "request with a new credential"
         )

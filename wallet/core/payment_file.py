@@ -37,7 +37,16 @@ from tallystick.wallet.tabular.date_parser import Local, moment_ms
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, bare, letters_of
 
-__all__ = ["FILE_BYTES_MAX", "LINES_MAX", "OPTIONAL", "REQUIRED", "Fault", "Line", "PaymentFile", "parse"]  # fmt: skip
+__all__ = [
+    "FILE_BYTES_MAX",
+    "LINES_MAX",
+    "OPTIONAL",
+    "REQUIRED",
+    "Fault",
+    "Line",
+    "PaymentFile",
+    "parse",
+]
 
 T = TypeVar("T")
 

@@ -124,7 +124,11 @@ def _is_same_date(before: str, after: str) -> bool:
         return False
     years = [_value(part) for part in longer if _YEAR.fullmatch(part)]
     names = any(part.isalpha() for part in (*ours, *theirs))
-    return added[0] in years or (added == [1] and bool(years or names)) or (added == [0] and ":" in before)  # fmt: skip
+    return (
+        added[0] in years
+        or (added == [1] and bool(years or names))
+        or (added == [0] and ":" in before)
+    )
 
 
 def _parts(text: str) -> list[str]:

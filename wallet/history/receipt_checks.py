@@ -59,7 +59,8 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
             "The books service returned no receipt for this token.",
             RejectReason.FORBIDDEN,
             hint="Tokens that are bound to accounts get receipts only from protocol level 2. "
-            "Upgrade the network, or pass receipts=False.",
+            "Ask the governor to run `tallystick network level raise --latest`, "
+            "or pass receipts=False.",
         )
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = present(outcome.receipt, "a proven history line has no receipt")

@@ -114,7 +114,7 @@ def bare(cell: str) -> str:
 
 
 def letters_of(position: int) -> str:
-    """Return a column's name in a spreadsheet: A for 1, AB for 28."""
+    """Convert a 1-based column number to spreadsheet letters: A for 1, AB for 28."""
     letters = ""
     while position:
         position, place = divmod(position - 1, 26)

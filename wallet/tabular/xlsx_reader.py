@@ -89,9 +89,17 @@ def sheet_tables(packed: ZipFile) -> list[SheetTable]:
     """Return the visible sheets in order. Raises `Refused` if the file is not a workbook."""
     try:
         (main,) = _related(packed, "", "officeDocument").values()
-        texts = [each for part in _related(packed, main, "sharedStrings").values() for each in _texts(packed, part)]  # fmt: skip
+        texts = [
+            each
+            for part in _related(packed, main, "sharedStrings").values()
+            for each in _texts(packed, part)
+        ]
         styles = _related(packed, main, "styles").values()
-        told = {name: said for name, said, _ in elements(packed, main) if name in ("workbookPr", "calcPr")}  # fmt: skip
+        told = {
+            name: said
+            for name, said, _ in elements(packed, main)
+            if name in ("workbookPr", "calcPr")
+        }
         from_1904 = told.get("workbookPr", {}).get("date1904") in _TRUE
         book = _Book(
             packed,

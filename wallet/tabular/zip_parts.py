@@ -31,7 +31,17 @@ DEPTH_MAX: Final = 64
 
 _CHUNK_BYTES: Final = 64 * 1024
 
-BROKEN: Final = (BadZipFile, zlib.error, ExpatError, EOFError, KeyError, IndexError, ValueError, OSError, RuntimeError)  # fmt: skip
+BROKEN: Final = (
+    BadZipFile,
+    zlib.error,
+    ExpatError,
+    EOFError,
+    KeyError,
+    IndexError,
+    ValueError,
+    OSError,
+    RuntimeError,
+)
 """Exceptions that the standard library raises for corrupt, encrypted or unsupported files."""
 
 

@@ -264,7 +264,7 @@ async def test_a_request_that_has_ended_is_not_paid_but_known_if_it_was(
         now_ms = till.customer.now_ms
         till.customer.now_ms = lambda: now_ms() + 2 * 86_400_000
         assert (await till.customer.pay_request(paid)).settled_before  # type: ignore[union-attr]
-        with pytest.raises(NotSent, match="has ended"):
+        with pytest.raises(NotSent, match="has expired"):
             await till.customer.pay_request(missed)
 
 

@@ -108,7 +108,7 @@ async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: Town
     )
     del limit["one_payment"]
     alone = {"limit": [limit | {"in_24_hours": "4.00"}]}
-    assert "No payment above 4.00 EUR passes then" in str(await town.plan_change(alone))
+    assert "still rejects any payment above 4.00 EUR" in str(await town.plan_change(alone))
 
 
 async def test_who_signs_reads_what_holds_now_beside_what_is_only_planned(

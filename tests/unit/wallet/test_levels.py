@@ -80,9 +80,9 @@ def test_the_wallet_wants_as_many_as_the_ledger(engine: Any) -> None:
 def test_what_the_ledger_would_not_count_is_left_out_and_named(network: SmallNetwork) -> None:
     good = signed(network, 0)
     for bad, why in (
-        (replace(signed(network, 1), signature=good.signature), "not genuine"),
-        (replace(signed(network, 1), signature="00"), "not genuine"),
-        (signed(network, 1, until_ms=NOW_MS), "over"),
+        (replace(signed(network, 1), signature=good.signature), "signature is invalid"),
+        (replace(signed(network, 1), signature="00"), "signature is invalid"),
+        (signed(network, 1, until_ms=NOW_MS), "has expired"),
         (signed(network, 1, level=3), "for level 3"),
     ):
         kept = found(network, good, bad)

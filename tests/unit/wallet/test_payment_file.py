@@ -129,7 +129,7 @@ def test_an_open_quote_spoils_its_own_line_only() -> None:
     [
         ("id,creditor,amount", "line 1: missing columns: asset"),
         ("id,creditor,amount,asset,colour", "line 1, column 5 (colour): unknown column"),
-        ("id,creditor,amount,asset,id", "line 1, column 5 (id): the column 'id' stands twice"),
+        ("id,creditor,amount,asset,id", "line 1, column 5 (id): the column 'id' appears twice"),
         ("", "no header row with the columns id, creditor, amount, asset"),
     ],
 )

@@ -146,7 +146,7 @@ def test_a_column_of_remarks_is_passed_over(name: str) -> None:
 def test_decimals_that_came_to_stand_under_remarks_are_asked_back() -> None:
     """4,50 without quotes are two cells, and 4 would be paid."""
     said = fault(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50\n")
-    assert said.startswith("line 2, column 4 (amount): 4 with 50 beside it may be 4,50: write 4.50")
+    assert said.startswith("line 2, column 4 (amount): 4 followed by 50 may mean 4,50: write 4.50")
     assert len(read(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4.00,50\n").lines) == 1
 
 
@@ -179,7 +179,9 @@ def test_a_cell_in_a_column_without_a_name_is_not_passed_over() -> None:
 
 def test_a_payment_above_the_header_is_not_taken_for_a_title() -> None:
     first, second, *others = CSV.splitlines()
-    assert fault("\n".join((second, first, *others))).startswith("line 1: a payment stands above")
+    assert fault("\n".join((second, first, *others))).startswith(
+        "line 1: this line looks like a payment"
+    )
 
 
 def test_totals_and_ids_that_a_spreadsheet_shortened_are_named() -> None:

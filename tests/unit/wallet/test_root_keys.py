@@ -42,7 +42,7 @@ async def test_new_keys_count_and_old_ones_do_not_whatever_one_member_says(world
         await payer.pay_request(signed_by(OLD, world))
     assert not world.asked
     assert await payer.pay_request(signed_by(NEW, world))
-    with pytest.raises(NotSent, match="its keys of genesis"):
+    with pytest.raises(NotSent, match="'s genesis keys"):
         payer.read_request(signed_by(NEW, world))
 
 

@@ -268,4 +268,4 @@ def test_xlsx_part_names_are_matched_in_any_spelling(rename) -> None:
 def test_two_xlsx_parts_with_equivalent_names_are_refused() -> None:
     parts = parts_of(workbooks.workbook([HEAD, DUE]))
     other = parts_of(workbooks.workbook([HEAD, WITHDRAWN]))["xl/worksheets/sheet1.xml"]
-    assert "damaged" in str(one(workbooks.packed(parts | {"xl/worksheets/Sheet1.xml": other})))
+    assert "corrupt" in str(one(workbooks.packed(parts | {"xl/worksheets/Sheet1.xml": other})))

@@ -30,7 +30,11 @@ def taken_by(line: Line, first: Transaction, height: int | None, terms: Terms, n
     if height is not None:
         where = f" in block {height}" if height else ""
         return f"{name} already paid {was}{where}; {beside}"
-    may = "it may have been paid, or may still settle" if now_ms <= first.valid_until_ms else "it may have been paid"  # fmt: skip
+    may = (
+        "it may have been paid, or may still settle"
+        if now_ms <= first.valid_until_ms
+        else "it may have been paid"
+    )
     ask = f"tallystick receipt show {line.account.hex()} {quote(name)}"
     return (
         f"{name} was already signed for {was}, and the outcome is not known locally: {may} (check "

@@ -110,7 +110,9 @@ async def _look_up_together(
     left: list[Key] = []
     for account, ids in by_account.items():
         used = await perhaps_used(wallet.endpoints, wallet.checker, account, ids)
-        settled = await settled_among(wallet.endpoints, wallet.checker, wallet.digester, account, [*used])  # fmt: skip
+        settled = await settled_among(
+            wallet.endpoints, wallet.checker, wallet.digester, account, [*used]
+        )
         found |= {(account, id_): outcome for id_, outcome in settled.items()}
         left += [(account, id_) for id_ in used if id_ not in settled]
     return left

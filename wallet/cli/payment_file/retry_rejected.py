@@ -69,6 +69,8 @@ async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> Again:
         if not left:
             break
     for line in left:
-        again.faults[line.number] = f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"  # fmt: skip
+        again.faults[line.number] = (
+            f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"
+        )
     again.lines.sort(key=lambda line: line.number)
     return again
