@@ -1,3 +1,6 @@
-"""A node's HTTPS API. Read in this order: `routes` (every route, its scopes, its shapes), `server.http.access_control` (who may ask),
-`submission`, `ledger_reads`, `status_handlers` (the handlers), `app` (how it is served). `ports` names what is needed of the
-node."""
+"""The node's HTTPS API.
+
+Start with `routes` (the route table), then the handlers in `submission`, `ledger_reads` and
+`status_handlers`, then `app`. `ports` defines what the API needs from the node. Authentication and
+rate limits are in `server`.
+"""

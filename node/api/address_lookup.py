@@ -1,7 +1,9 @@
-"""Says whether an account is found at an Ethereum address, for wallets that look addresses up at a server which they do not trust alone.
+"""Confirms that an Ethereum address belongs to an account, so that a wallet can check an untrusted
+server's address lookup.
 
-An address is an account's if its key can spend from it alone, or if it was opened with that one key (docs/guides/web3.md). Whoever asks names both, and hears
-nothing else of the account.
+An address belongs to an account if its key alone can spend from the account, or if the account was
+opened with only that key (docs/guides/web3.md). The client supplies both values and learns nothing
+else about the account.
 """
 
 import re
@@ -24,7 +26,7 @@ _PLACE: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 
 
 async def address(request: web.Request) -> web.Response:
-    """Route `address`."""
+    """Respond with whether the Ethereum address in the path belongs to the account."""
     account = AccountId(path_bytes(request, "account", 20))
     wanted = path_bytes(request, "address", 20)
     record = request.app[PARTS].node.reader.account(account)
@@ -38,13 +40,17 @@ async def address(request: web.Request) -> web.Response:
 
 
 async def _opened_with(request: web.Request, account: AccountId, wanted: bytes) -> bool:
-    """Whether the transaction that the query names has opened the account with the key of this address, and no other."""
+    """Return whether the transaction at the `opened` query position created `account` with only the
+    key of the address `wanted`.
+    """
     text = request.query.get("opened")
     if text is None:
         return False
     place = _PLACE.fullmatch(text)
     if place is None:
-        raise Refused(RejectReason.BAD_REQUEST, "opened is a place such as 48210-17.")
+        raise Refused(
+            RejectReason.BAD_REQUEST, "opened must be a ledger position such as 48210-17."
+        )
     reader = request.app[PARTS].node.reader
     found = await request.app[TURNS].receipt(reader, int(place[1]), int(place[2]))
     opening = TRANSACTION.decode(found.transaction)

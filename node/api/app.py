@@ -1,5 +1,4 @@
-"""Makes the application that serves a node's HTTP API: its routes and their handlers, in the frame that all our
-servers share."""
+"""Assembles the node's HTTP application from its routes, its handlers and the shared middleware."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -60,7 +59,9 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
 def make_app(
     parts: ApiParts, routes: Sequence[Route], handlers: Mapping[str, Handler] = HANDLERS
 ) -> web.Application:
-    """Return an application that serves exactly `routes`. Raises `InvariantError` if one has no handler."""
+    """Create an application that serves exactly `routes`. Raises `InvariantError` if a route has no
+    handler.
+    """
     front = Front(parts.gate, parts.quotas, parts.meters, parts.credentials)
     app = make_frame(front, routes, handlers)
     app[PARTS] = parts

@@ -1,8 +1,8 @@
-"""Route `backup`: streams the certified ledger, as it is at one moment, to an operator who makes a backup of it.
+"""Streams a point-in-time backup of the certified ledger to an operator.
 
-The rows come from a snapshot of the database, a chunk at a time on another thread, as fast as the client reads them;
-the node goes on meanwhile. One backup at a time. An answer that ends early lacks its end mark, so it cannot be taken
-for a whole backup.
+Rows are read from a database snapshot in a worker thread, at the client's pace, while the node
+keeps running. Only one backup runs at a time. A truncated response lacks the end marker, so it
+cannot be mistaken for a complete backup.
 """
 
 import asyncio
@@ -27,8 +27,11 @@ log = structlog.get_logger("tallystick.operations")
 
 
 async def backup(request: web.Request) -> web.StreamResponse:
-    """Send the ledger's rows, and log who asked and how it ended. A client that accepts only JSON gets a summary of
-    what a backup made now would hold; HEAD begins no backup either."""
+    """Stream a ledger backup, and log the requester and the outcome.
+
+    A client that accepts only JSON gets a summary of the current ledger state instead. HEAD does
+    not start a backup.
+    """
     if wants_json_alone(request.headers):
         now = request.app[PARTS].node.reader
         model = schemas.BackupResponse(
@@ -41,9 +44,14 @@ async def backup(request: web.Request) -> web.StreamResponse:
     lock = request.app[BACKING_UP]
     if lock.locked():
         told.warning("operation", outcome=RejectReason.OVERLOADED.code)
-        raise Refused(RejectReason.OVERLOADED, "A backup is under way; one at a time.")
+        raise Refused(
+            RejectReason.OVERLOADED,
+            "Another backup is in progress. Try again when it has finished.",
+        )
     async with lock:
-        rows = present(request.app[PARTS].ledger_rows, "a member without its ledger's rows")
+        rows = present(
+            request.app[PARTS].ledger_rows, "the validator has no source of ledger rows for backups"
+        )
         pieces = framed(rows())
         try:
             response = await _send(request, pieces)
@@ -54,14 +62,15 @@ async def backup(request: web.Request) -> web.StreamResponse:
             told.warning("operation", outcome="the client went away")
             raise
         finally:
-            with suppress(ValueError):  # a thread still runs it: it ends with the thread
+            with suppress(ValueError):  # still running in a thread, and ends with it
                 pieces.close()
     told.warning("operation", outcome="done")
     return response
 
 
 async def _send(request: web.Request, pieces: Generator[bytes, None, None]) -> web.StreamResponse:
-    first = await asyncio.to_thread(next, pieces, None)  # its error is still a problem+json
+    # an error here can still be sent as problem+json
+    first = await asyncio.to_thread(next, pieces, None)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     await response.prepare(request)
     piece = first
@@ -70,15 +79,16 @@ async def _send(request: web.Request, pieces: Generator[bytes, None, None]) -> w
             async with asyncio.timeout(bounds.ANSWER_READ_S):
                 await response.write(piece)
         except TimeoutError:
-            # While this client waits, nobody else gets a backup, and the database must keep rows that were overwritten since.
+            # A stalled client blocks other backups and forces the database to retain overwritten
+            # rows.
             if request.transport is not None:
                 request.transport.abort()
-            raise ConnectionResetError("the client reads no more") from None
+            raise ConnectionResetError("the client stopped reading the backup") from None
         try:
             piece = await asyncio.to_thread(next, pieces, None)
         except OperationalError:
             if request.transport is not None:
-                request.transport.abort()  # the client must not see a regular end
+                request.transport.abort()  # the response must not look complete
             raise
     await response.write_eof()
     return response

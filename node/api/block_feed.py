@@ -1,7 +1,7 @@
-"""Route `blocks`: sends final blocks as they are stored, to the books and other programs that keep a ledger's history.
+"""Serves final blocks in their stored form to the books service and other followers of the ledger.
 
-A client that has all blocks waits here for the next one. Decided here: how long a client may wait. A run of blocks
-is read in one piece, in its turn (`cpu_throttle`); the core decides what is in it (`node.core.sync.block_ranges`).
+A client that is up to date can long-poll for the next block. Each block range is read as one
+throttled task (`cpu_throttle`); `node.core.sync.block_ranges` determines its contents.
 """
 
 import asyncio
@@ -16,17 +16,21 @@ from tallystick.node.api.dependencies import PARTS, TURNS
 from tallystick.server import bounds
 
 WAITING: web.AppKey[set[asyncio.Timeout]] = web.AppKey("waiting", set)
-"""The time-outs of all requests that wait now, so that they can be ended."""
+"""Timeouts of the current long polls, so that shutdown can end them."""
 
 _CONTENT_TYPE: Final = "application/octet-stream"
 
 
 async def blocks(request: web.Request) -> web.Response:
-    """Route `blocks`: the run of blocks from a height on, after waiting for it if the client asks for that."""
+    """Respond with a range of blocks starting at `from`, waiting up to `wait_ms` for the first
+    one.
+    """
     first = height_of("from", request.query.get("from", ""))
     wait_ms = height_of("wait_ms", request.query.get("wait_ms", "0"))
     if first == 0:
-        raise Refused(RejectReason.BAD_REQUEST, "The first block has height 1.")
+        raise Refused(
+            RejectReason.BAD_REQUEST, "from must be at least 1, the height of the first block."
+        )
     await _wait_for(request.app, first, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
     async with request.app[TURNS].turn():
         body = request.app[PARTS].node.reader.run(first)
@@ -34,7 +38,7 @@ async def blocks(request: web.Request) -> web.Response:
 
 
 async def _wait_for(app: web.Application, height: int, wait_ms: int) -> None:
-    """Return once there is a block of this height, the time is over, or the server stops."""
+    """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
     parts, waiting = app[PARTS], app[WAITING]
     if parts.arrivals is None or wait_ms == 0 or parts.node.reader.height >= height:
         return
@@ -51,7 +55,7 @@ async def _wait_for(app: web.Application, height: int, wait_ms: int) -> None:
 
 
 async def end_waits(app: web.Application) -> None:
-    """End all waits, because the server stops: these clients get their answers now."""
+    """End all long polls at shutdown, so that their clients get a response immediately."""
     for end in app[WAITING]:
         if not end.expired():
             end.reschedule(0)

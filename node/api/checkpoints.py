@@ -1,7 +1,7 @@
-"""Serves checkpoints, consistency proofs and links of the history, for monitors, witnesses and auditors.
+"""Serves checkpoints, consistency proofs and block hashes to monitors, witnesses and auditors.
 
-Every client with access may read them: links and roots reveal nothing about accounts. Not here: how they are
-verified (`network.proofs.checkpoints`, `network.proofs.merkle`).
+Any authorized client may read them, because hashes reveal nothing about accounts. Verification is
+in `network.proofs.checkpoints` and `network.proofs.merkle`.
 """
 
 from typing import Final
@@ -22,20 +22,21 @@ _HEIGHT_MAX: Final = 2**63 - 1
 
 
 def height_of(name: str, text: str) -> int:
-    """Return the height (or another position) that a path or query gives as text. Raises `Refused(BAD_REQUEST)` if
-    it is none."""
+    """Parse a height or similar non-negative integer parameter. Raises `Refused(BAD_REQUEST)` if it
+    is invalid.
+    """
     if not (text.isascii() and text.isdecimal() and len(text) <= 19 and int(text) <= _HEIGHT_MAX):
-        raise Refused(RejectReason.BAD_REQUEST, f"{name} is a decimal number below 2**63.")
+        raise Refused(RejectReason.BAD_REQUEST, f"{name} must be a decimal number below 2**63.")
     return int(text)
 
 
 async def newest(request: web.Request) -> web.Response:
-    """Route `checkpoint_latest`: the newest checkpoint."""
+    """Respond with the latest checkpoint."""
     return _answer(request, None)
 
 
 async def at_height(request: web.Request) -> web.Response:
-    """Route `checkpoint`: the checkpoint at a height."""
+    """Respond with the checkpoint at the requested height."""
     return _answer(request, height_of("height", request.match_info["height"]))
 
 
@@ -43,23 +44,23 @@ def _answer(request: web.Request, height: int | None) -> web.Response:
     document, note = request.app[PARTS].node.reader.checkpoint(height)
     match request.query.get("form", "document"):
         case "document":
-            # Send the document's canonical text, so that what `curl` saves is a file that verifies.
+            # Use the canonical encoding, so that a response saved with `curl` can be verified.
             return web.Response(body=document_to_bytes(document), content_type="application/json")
         case "note":
             text = note.text()
             return web.Response(text=text, content_type=NOTE_TYPE, charset="utf-8")
         case _:
-            raise Refused(RejectReason.BAD_REQUEST, "form is document or note.")
+            raise Refused(RejectReason.BAD_REQUEST, "form must be document or note.")
 
 
 async def consistency(request: web.Request) -> web.Response:
-    """Route `consistency`: RFC 6962's proof between the histories up to two certified heights."""
+    """Respond with the RFC 6962 consistency proof between two certified heights."""
     wanted = [request.query.get(name) for name in ("from", "to")]
     if wanted[0] is None or wanted[1] is None:
-        raise Refused(RejectReason.BAD_REQUEST, "from and to are two heights.")
+        raise Refused(RejectReason.BAD_REQUEST, "Both from and to are required.")
     first, second = height_of("from", wanted[0]), height_of("to", wanted[1])
     if first > second:
-        raise Refused(RejectReason.BAD_REQUEST, "from is at most to.")
+        raise Refused(RejectReason.BAD_REQUEST, "from must not be greater than to.")
     root1, root2, proof = request.app[PARTS].node.reader.consistency(first, second)
     model = schemas.ConsistencyResponse(
         sizes=[first + 1, second + 1],
@@ -70,11 +71,12 @@ async def consistency(request: web.Request) -> web.Response:
 
 
 async def links(request: web.Request) -> web.Response:
-    """Route `links`: links of the history, from which a client can build the log itself. Bytes, or hex for clients
-    that accept only JSON."""
+    """Respond with consecutive block hashes, from which a client can rebuild the Merkle log. The
+    response is binary unless the client accepts only JSON.
+    """
     wanted = request.query.get("from")
     if wanted is None:
-        raise Refused(RejectReason.BAD_REQUEST, "from is a height.")
+        raise Refused(RejectReason.BAD_REQUEST, "from is required.")
     first = height_of("from", wanted)
     async with request.app[TURNS].turn():
         found = request.app[PARTS].node.reader.links(first, bounds.LINKS_PER_ANSWER_MAX)

@@ -1,9 +1,9 @@
-"""Lets work that takes milliseconds of the loop's time run one piece at a time, with pauses, because settling comes
-first.
+"""Serializes and throttles CPU-heavy API work, so that it does not delay settlement on the event
+loop.
 
-The trees of the newest blocks are in memory. Those of an older block are built again for its receipt, which takes up
-to ten milliseconds, and one request may ask for the receipts of two thousand blocks. Decided here: how much of the
-loop's time all such work gets. Not here: what is in memory (`node.core.sync.ledger_reader`).
+The Merkle trees of recent blocks are cached (`node.core.sync.ledger_reader`). A receipt from an
+older block requires rebuilding its trees, which takes up to 10 ms, and one request can ask for
+receipts from 2,000 blocks.
 """
 
 import asyncio
@@ -20,12 +20,15 @@ from tallystick.node.api.ports import Ledger
 T = TypeVar("T")
 
 REST: Final = 2
-"""The pause after a piece, as a multiple of the time that it took: such work gets a third of the loop's time at
-most."""
+"""Pause after each task, as a multiple of its duration. This limits such work to a third of the
+event loop's time.
+"""
 
 
 class Turns:
-    """The queue for such work in one app."""
+    """A queue that runs one application's CPU-heavy tasks one at a time, with pauses between
+    them.
+    """
 
     def __init__(self) -> None:
         self._taken = asyncio.Lock()
@@ -33,10 +36,11 @@ class Turns:
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """Wait for a turn, and hold it while the context is open, for one piece of work. First come, first served,
-        so a request with many pieces does not block others."""
+        """Wait for the right to run one CPU-heavy task and hold it for the duration of the context.
+        The queue is FIFO, so a request with many tasks does not starve others.
+        """
         async with self._taken:
-            # Even without a wait: the loop gets a chance to do the node's work in between.
+            # Always yield, so that the event loop can do the node's work between tasks.
             await asyncio.sleep(max(0.0, self._free_s - time.monotonic()))
             began_s = time.monotonic()
             try:
@@ -46,13 +50,15 @@ class Turns:
                 self._free_s = ended_s + REST * (ended_s - began_s)
 
     async def receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
-        """Return `Ledger.receipt` when its turn comes."""
+        """Return the receipt at `height` and `index`, throttled unless the block is cached."""
         return await self._of_block(reader, height, lambda: reader.receipt(height, index))
 
     async def bundle(
         self, reader: Ledger, height: int, indexes: Sequence[int], for_customer: bool = False
     ) -> bytes:
-        """Return `Ledger.bundle` when its turn comes; for a customer without what the rules saw."""
+        """Return a receipt bundle for one block, throttled unless the block is cached. With
+        `for_customer`, the AML findings are removed.
+        """
         found = await self._of_block(reader, height, lambda: reader.bundle(height, indexes))
         if for_customer and isinstance(bundle := BUNDLE.decode_own(found), Bundle2):
             items = tuple(replace(each, findings=None) for each in bundle.items)

@@ -1,4 +1,4 @@
-"""Which files of a node expire, and how a server looks after them for as long as it is served."""
+"""Finds the expiry times of the certificates that a node uses."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -17,7 +17,7 @@ from tallystick.server.process.credential_expiry import (
 
 
 def expiring_of_node(config: NodeConfig) -> Iterator[Expiry]:
-    """Yield the ends of the node's own certificate, its peers' and its clients'."""
+    """Yield the expiry times of the node's own certificate and those of its peers and clients."""
     yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
     for peer in config.peers:
         read = partial(peer_certificate_end, tls_key_hash=peer.tls_key_hash)
@@ -26,7 +26,9 @@ def expiring_of_node(config: NodeConfig) -> Iterator[Expiry]:
 
 
 def peer_certificate_end(pem: bytes, tls_key_hash: str) -> int:
-    """When a peer's file ends: with the last of the certificates for its key, since a renewed one stands beside the old one and both count."""
+    """Return the latest expiry time among the certificates for a peer's key in `pem`. The file may
+    contain both an old and a renewed certificate.
+    """
     ends = [
         (spki_hash(each.public_bytes(Encoding.DER)).hex(), each.not_valid_after_utc.timestamp())
         for each in x509.load_pem_x509_certificates(pem)

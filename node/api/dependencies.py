@@ -1,4 +1,4 @@
-"""Everything that the API's handlers use. Filled by `node.composition`, or by a test with fakes behind the ports."""
+"""The dependencies of the API handlers, supplied by `node.composition` or by test fakes."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ Present: TypeAlias = Callable[[], tuple[MemberSet, tuple[MemberEntry, ...]]]
 
 
 class Network:
-    """The genesis document and what follows from it: hash, chain, rules, and the present members."""
+    """The genesis document, the values derived from it, and the current validator set."""
 
     def __init__(self, genesis: Genesis) -> None:
         first = MemberSet.from_genesis(genesis)
@@ -38,27 +38,31 @@ class Network:
         self._digester = Digester(Domain(self.chain, self.hash))
 
     def follow(self, present: Present) -> None:
-        """Set the function that returns the present epoch's members; until then they are those of genesis."""
+        """Set the function that returns the current validator set. Until it is set, the genesis
+        validators are used.
+        """
         self._present = present
 
     @property
     def members(self) -> MemberSet:
-        """The members of the present epoch."""
+        """The validator set of the current epoch."""
         return self._present()[0]
 
     @property
     def voters(self) -> tuple[MemberEntry, ...]:
-        """The same members with their names, banks and TLS keys."""
+        """The current validators with their names, banks and TLS keys."""
         return self._present()[1]
 
     def digest(self, transaction: Transaction) -> TxDigest:
-        """Return the transaction's digest, 32 bytes, which the payer signed."""
+        """Return the 32-byte transaction digest that the payer signs."""
         return self._digester.digest(transaction)
 
     def headroom(
         self, account: AccountView, rules: bytes | None, height: int, time_ms: int
     ) -> tuple[Headroom, ...]:
-        """Return what the account may still send of each asset in the block after `height`. `rules`: the ledger's record of that name."""
+        """Return the account's remaining AML limits per asset for the block after `height`. `rules`
+        is the ledger's encoded `rules` record.
+        """
         active = active_rules(rules, height + 1)
         added = sorted({asset for asset, _ in active} - self.exponents.keys())
         return tuple(
@@ -69,7 +73,7 @@ class Network:
 
 @dataclass(frozen=True, slots=True)
 class ApiParts:
-    """Everything that the handlers use. An observer has no `submitter`, but an `audit`."""
+    """The dependencies of the API handlers. An observer has `audit` but no `submitter`."""
 
     network: Network
     node: Node
@@ -80,22 +84,24 @@ class ApiParts:
     registry: CollectorRegistry
     meters: Meters
     waits: Callable[[bytes, bytes], bool] = lambda account, payment_id: False
-    """Returns whether a transaction with this (account, id) waits at this node to be ordered."""
+    """Returns whether a transaction with this account and id is pending at this node."""
     machine: Callable[[], Sequence[str]] = tuple
-    """Returns what is wrong with this machine, one sentence each (a slow disk, a full one, a folder without rights).
-    Clients should then use another node."""
+    """Returns one message per host problem, such as a slow or full disk or wrong folder
+    permissions. Clients should then use another node.
+    """
     leading: Leading | None = None
-    """None if this node cannot vote: it neither confirms reads nor leads."""
+    """None on a non-voting node, which cannot confirm reads or lead."""
     ledger_rows: Callable[[], Iterator[list[tuple[bytes, bytes]]]] | None = None
-    """Returns the durable rows of the certified ledger as they are when it is called, for a backup; another thread
-    may call it."""
+    """Returns a snapshot of the certified ledger's durable rows for a backup. May be called from
+    another thread.
+    """
     arrivals: Arrivals | None = None
-    """None if clients cannot wait for blocks here."""
+    """None if this node does not support long polling for blocks."""
     audit: Callable[[], AuditView] | None = None
     credentials: Credentials | None = None
-    """Credentials whose files are read again while the node runs; None if there are none."""
+    """Credentials to reload while the node runs, if any."""
     ready_lag_ms: int = 10_000
-    """The node counts as caught up while its newest block is not older than this."""
+    """Maximum age of the latest block for the node to count as caught up."""
     version: str = "0"
 
 

@@ -1,8 +1,7 @@
-"""Answers two questions for the case that something is wrong: why nothing becomes final, and who has signed
-contradictory statements.
+"""Diagnostic endpoints that explain consensus stalls and serve evidence of equivocation.
 
-Decided here: how long a wait must last to count as a stall, and which lag keeps a node from being ready. Not here:
-what is waited for (`consensus.stall_status`, `node.core.stall_diagnosis`).
+This module sets the thresholds for reporting a stall and for readiness. What consensus is waiting
+for is determined by `consensus.stall_status` and `node.core.stall_diagnosis`.
 """
 
 from typing import Final
@@ -19,22 +18,26 @@ from tallystick.node.api.stall_messages import wanted
 from tallystick.server import bounds
 
 STALLED_AFTER_MS: Final = 1_000
-"""A wait for a final block counts as a stall after this time: replacing a lost leader takes about as long."""
+"""Time without a final block after which the node reports a stall. Replacing a failed leader takes
+about this long.
+"""
 
 READY_BEHIND_BLOCKS_MAX: Final = 8
-"""A node may lack this many certified blocks and still be ready: about as many as one view has in flight, fetched in
-milliseconds."""
+"""Maximum certified blocks that a ready node may be missing. This is about the number in flight in
+one view, and they can be fetched in milliseconds.
+"""
 
 
 async def why_stalled(request: web.Request) -> web.Response:
-    """Route `why_stalled`: why nothing becomes final."""
+    """Respond with whether consensus is stalled and what it is waiting for."""
     answer = explained(request.app[PARTS])
     return web.Response(text=answer.model_dump_json(), content_type="application/json")
 
 
 async def evidence(request: web.Request) -> web.Response:
-    """Route `evidence`: the node's evidence from a position on, as much as one answer holds, and at least one
-    document."""
+    """Respond with one page of equivocation evidence, starting at `from`. A document that exceeds
+    the size limit is sent on its own.
+    """
     first = height_of("from", request.query.get("from", "0"))
     found = request.app[PARTS].node.reader.evidence()
     told: list[dict[str, object]] = []
@@ -49,7 +52,7 @@ async def evidence(request: web.Request) -> web.Response:
 
 
 def explained(parts: ApiParts) -> schemas.WhyStalledResponse:
-    """Return the explanation of the node's present state."""
+    """Build the stall diagnosis from the node's current status."""
     now_ms, status = parts.now_ms(), parts.node.status()
     waiting = status.waiting
     halted = status.halted is not None
@@ -93,7 +96,9 @@ def explained(parts: ApiParts) -> schemas.WhyStalledResponse:
 
 
 def alarms(parts: ApiParts, status: StatusView) -> list[str]:
-    """Return what is wrong although the node goes on: contradictions between members, its clock, its machine."""
+    """Return warnings that do not halt the node: conflicts between validators, clock problems and
+    host problems.
+    """
     told = (status.alarm, getattr(status, "clock_alarm", None), *parts.machine())
     return [sentence for sentence in told if sentence]
 
@@ -102,7 +107,7 @@ def _sentence(
     parts: ApiParts, status: StatusView, stalled: bool, now_ms: int, waited_ms: int
 ) -> str:
     last = (
-        f"The last final block is {status.height}, {max(0, now_ms - status.block_time_ms)} ms old"
+        f"The last final block is {status.height} ({max(0, now_ms - status.block_time_ms)} ms old)"
     )
     if status.halted is not None:
         return f"The node has halted: {status.halted}. {last}."
@@ -111,18 +116,21 @@ def _sentence(
     names: dict[int, str] = {member.id: member.name for member in parts.network.voters}
     waiting = status.waiting
     place = f"{'term' if status.engine == 'raft' else 'view'} {status.view}"
-    return f"For {waited_ms} ms height {waiting.height} waits in {place} for {wanted(waiting, names)}. {last}."
+    return (
+        f"Height {waiting.height} has been waiting for {waited_ms} ms in {place} for "
+        f"{wanted(waiting, names)}. {last}."
+    )
 
 
 def lag(status: StatusView, now_ms: int, ready_lag_ms: int) -> list[str]:
-    """Return why this node does not count as caught up, one sentence each; empty if it does."""
+    """Return the reasons why the node is not caught up, or an empty list if it is."""
     found: list[str] = []
     age_ms = now_ms - status.block_time_ms
     if age_ms > ready_lag_ms:
-        found.append(f"the newest block is {age_ms} ms old, more than {ready_lag_ms}")
+        found.append(f"the latest block is {age_ms} ms old; the limit is {ready_lag_ms} ms")
     behind = 0 if status.catch_up_to is None else status.catch_up_to - status.height
     if behind > READY_BEHIND_BLOCKS_MAX:
-        found.append(f"catching up: {behind} certified blocks are missing here")
+        found.append(f"catching up: {behind} certified blocks are missing")
     if not status.final_since_start:
-        found.append("no block has become final here since the node started: it may be far behind")
+        found.append("no block has become final since the node started, so it may be far behind")
     return found

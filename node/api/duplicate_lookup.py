@@ -1,8 +1,8 @@
-"""Looks up transactions that a node had no room for: an earlier copy may be final, or may be waiting.
+"""Checks whether a transaction that was refused for lack of capacity is already final or pending.
 
-A client that is told "refused" about a payment that has settled would pay again under another id. So whatever a
-quota or a full node keeps from the core is first looked up on the certified ledger. Decided here: how much time
-these look-ups may take. Not here: how much room there is (`server.ratelimit.quotas`, the core).
+A client told that a settled payment was refused might pay again with a new id. Transactions refused
+by a rate limit or an overloaded node are therefore looked up in the certified ledger first. This
+module limits the time spent on those lookups.
 """
 
 from collections.abc import Sequence
@@ -20,10 +20,10 @@ from tallystick.server.auth.tokens import Principal
 LATER: Final = frozenset(
     {RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT, RejectReason.NOT_READY}
 )
-"""Reasons that concern only this moment, not the transaction."""
+"""Temporary refusal reasons, which say nothing about the transaction itself."""
 
 LOOKS_AT_ONCE: Final = 64
-"""Transactions looked up in one turn of the loop: about 0.3 ms."""
+"""Number of transactions looked up per event loop iteration, about 0.3 ms of work."""
 
 
 async def with_what_stands(
@@ -33,10 +33,11 @@ async def with_what_stands(
     raws: Sequence[bytes],
     answers: Sequence[Answer],
 ) -> tuple[Answer, ...]:
-    """Return `answers`, with each refusal for lack of room replaced by the transaction's state, if the ledger or this
-    node knows it.
+    """Return `answers` with each temporary refusal replaced by the transaction's actual state, if
+    that is known.
 
-    Each principal has a quota of look-ups. Beyond it the refusal remains, which concerns this request alone.
+    Lookups are rate limited per principal. Beyond that limit the refusal is kept, and it applies
+    only to this request.
     """
     told = list(answers)
     open_ = [index for index, answer in enumerate(answers) if answer.reason in LATER]
@@ -58,9 +59,9 @@ def _standing(parts: ApiParts, principal: Principal, raw: bytes, refused: Answer
     reader, body_id = parts.node.reader, refused.body_id
     record = reader.account(transaction.account)
     if record is None:
-        return refused  # no such account, no earlier payment
+        return refused  # an unknown account has no earlier payments
     if principal.participant not in (None, record.participant):
-        # The same answer for used and unused ids.
+        # Do not reveal whether the id has been used.
         return Answer("refused", body_id, RejectReason.FOREIGN_ACCOUNT)
     place = reader.locate(transaction.account, transaction.id)
     if place is not None:
@@ -69,7 +70,8 @@ def _standing(parts: ApiParts, principal: Principal, raw: bytes, refused: Answer
             and parts.network.digest(transaction) == place.digest
         )
         return Answer("final", body_id, height=place.height, index=place.index) if ours else refused
-    # A transaction waits under this id, perhaps these very bytes: "pending" leaves that open.
+    # A transaction with this id is pending. It may or may not be this one, and "pending" covers
+    # both.
     return (
         Answer("pending", body_id) if parts.waits(transaction.account, transaction.id) else refused
     )

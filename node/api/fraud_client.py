@@ -1,7 +1,8 @@
-"""Asks the bank's fraud service for a score before a payment that may wait is ordered (rule R28).
+"""Requests a score from the bank's fraud service before a holdable payment is ordered (rule R28).
 
-The service answers with a signed transaction, which is ordered before the payment. If it is down, slow or wrong, the payment goes its way without a score, and the ledger's rule says what that
-means: nothing stands still. Not here: what a score is (`services.fraud`), what the rule makes of it (`contracts.fraud_score`).
+The service returns a signed attestation, which is ordered before the payment. If the service is
+down, slow or returns invalid data, the payment proceeds without a score and the ledger's rule
+(`contracts.fraud_score`) decides the outcome. Scores are computed by `services.fraud`.
 """
 
 import asyncio
@@ -28,11 +29,17 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 
 ORDERED_S: Final = 2.0
-"""How long a payment waits until the score stands on the ledger: a block, usually."""
+"""Maximum time that a payment waits for its score to become final, which usually takes one
+block.
+"""
 LEFT_MIN_S: Final = 0.5
-"""The time that a score took is part of the time that the client named, but the payment itself keeps so much of it."""
+"""Minimum part of the client's timeout that is left for the payment after scoring time is
+deducted.
+"""
 TOGETHER_MAX: Final = 40
-"""Payments of several requests in one question: the service scores so many in time."""
+"""Maximum payments batched into one score request. The service can score this many within the
+deadline.
+"""
 ANSWER_BYTES_MAX: Final = 2**20
 _WORDS_MAX: Final = 200
 _SECONDS: Final = (0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05)
@@ -41,17 +48,21 @@ log = structlog.get_logger("scores")
 
 
 class Rules(Protocol):
-    """What the ledger says about scores."""
+    """The ledger's rules on which payments need a fraud score and who may sign it."""
 
     def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
-        """Return those of a client's transactions that want a score, each with how many ms it may wait for one. `bank` None: he may act for any."""
+        """Return the transactions in `bodies` that need a score, each with its scoring timeout in
+        ms. `bank` is None if the client may act for any bank.
+        """
 
     def speaker(self) -> bytes | None:
-        """Return the account whose scores count; None if nobody has the role."""
+        """Return the account with the `score` role, or None if no account has it."""
 
 
 class ScoredSubmitter:
-    """Implements `ports.Submitter` in front of the driver."""
+    """A `ports.Submitter` that gets fraud scores for payments before it submits them to the
+    node.
+    """
 
     def __init__(
         self,
@@ -61,21 +72,23 @@ class ScoredSubmitter:
         now_ms: Callable[[], int],
         registry: CollectorRegistry,
     ) -> None:
-        """`service`: its address, such as http://127.0.0.1:7692."""
+        """Create the submitter. `service` is the fraud service's URL, such as
+        http://127.0.0.1:7692.
+        """
         self._node = node
         self._url = service.rstrip("/") + PATH
         self._rules = rules
         self._now_ms = now_ms
         asked = Counter(
             "tallystick_scores",
-            "Payments for which the rules wanted a score.",
+            "Payments that required a fraud score, by result.",
             ["result"],
             registry=registry,
         )
         self._scored, self._missing = asked.labels("scored"), asked.labels("missing")
         self._waited = Histogram(
             "tallystick_score_wait_seconds",
-            "How long the node waited for the fraud service.",
+            "Seconds that the node waited for the fraud service.",
             buckets=_SECONDS,
             registry=registry,
         )
@@ -83,7 +96,9 @@ class ScoredSubmitter:
         self._fault = ""
         self._gathered: dict[bytes, int] = {}
         self._round: asyncio.Task[None] | None = None
-        """Will ask about `_gathered`; None: it has begun, and later payments begin another."""
+        """The task that will score `_gathered`. None once it has started, so that later payments
+        begin a new batch.
+        """
         self._rounds: set[asyncio.Task[None]] = set()
 
     @property
@@ -97,7 +112,9 @@ class ScoredSubmitter:
         participant: ParticipantId | None,
         timeout_s: float,
     ) -> tuple[Answer, ...]:
-        """See `ports.Submitter`."""
+        """Score the payments that need it, then submit all transactions as `ports.Submitter`
+        describes.
+        """
         if payments := self._rules.wanted(bodies, participant):
             began_s = time.monotonic()
             await asyncio.shield(self._round_with(payments))
@@ -105,7 +122,9 @@ class ScoredSubmitter:
         return await self._node.submit(bodies, wait, participant, timeout_s)
 
     def _round_with(self, payments: Mapping[bytes, int]) -> asyncio.Task[None]:
-        """Return what scores these payments, together with all that arrive in this turn of the loop: the busier the node, the fewer questions."""
+        """Add payments to the current scoring batch and return its task. Payments that arrive in
+        the same event loop iteration share a batch, so batches grow with load.
+        """
         if self._round is None or len(self._gathered) + len(payments) > TOGETHER_MAX:
             self._gathered = {}
             self._round = asyncio.create_task(self._score(self._gathered))
@@ -120,13 +139,15 @@ class ScoredSubmitter:
             await self._session.close()
 
     async def _score(self, payments: Mapping[bytes, int]) -> None:
-        """Put the scores of these payments on the ledger, count those that stand there, and log when and why some do not."""
+        """Fetch and submit scores for `payments`, update the metrics, and log each new reason for
+        missing scores.
+        """
         if payments is self._gathered:
             self._round = None
         try:
             scored, fault = await self._ordered(await self._said(payments))
         except Exception as error:  # noqa: BLE001  # whatever it is, it must not reach the payment
-            scored, fault = 0, str(error) or "it takes too long"
+            scored, fault = 0, str(error) or "the request timed out"
         self._scored.inc(scored)
         self._missing.inc(len(payments) - scored)
         if fault and fault != self._fault:
@@ -134,7 +155,9 @@ class ScoredSubmitter:
         self._fault = fault
 
     async def _said(self, payments: Mapping[bytes, int]) -> list[bytes]:
-        """Return what the service says of these payments within the shortest of their times."""
+        """Fetch signed scores from the fraud service, within the shortest timeout of the
+        payments.
+        """
         question, began_s = Question(self._now_ms(), list(payments)), time.monotonic()
         try:
             async with asyncio.timeout(min(payments.values()) / 1000):
@@ -143,20 +166,26 @@ class ScoredSubmitter:
             self._waited.observe(time.monotonic() - began_s)
 
     async def _ordered(self, said: Sequence[bytes]) -> tuple[int, str]:
-        """Submit statements. Returns how many stand on the ledger, and why the first other one does not."""
+        """Submit score attestations. Return the number that became final and the reason for the
+        first failure.
+        """
         speaker = self._rules.speaker()
-        # They pass the node's gate under no bank's name, so they must be nothing but scores that count.
+        # These bypass the per-bank submission check, so accept only scores from the authorized
+        # account.
         for each in map(TRANSACTION.decode, said):
             if not isinstance(each, Attest) or each.subject != Subject.SCORE:
-                return 0, "it answers with something else than scores"
+                return 0, "the service returned a transaction that is not a score"
             if each.account != speaker:
-                return 0, f"its account {each.account.hex()} does not have the role `score`"
+                return (
+                    0,
+                    f"the service's account {each.account.hex()} does not have the role `score`",
+                )
         answers = await self._node.submit(said, Wait.FINAL, None, ORDERED_S) if said else ()
         others = [each.reason for each in answers if each.state != "final"]
         if not others:
             return len(answers), ""
         why = f"refused: {others[0].code}" if others[0] else f"not ordered within {ORDERED_S:g} s"
-        return len(answers) - len(others), f"what it has signed is {why}"
+        return len(answers) - len(others), f"a signed score was {why}"
 
     async def _asked(self, body: bytes) -> list[bytes]:
         if self._session is None:
@@ -167,21 +196,25 @@ class ScoredSubmitter:
                 answer += more
         if response.status != HTTPStatus.OK:
             words = answer[:_WORDS_MAX].decode(errors="replace")
-            raise OperationalError(f"it answers {response.status}: {words}")
+            raise OperationalError(f"the service responded with {response.status}: {words}")
         return msgspec.msgpack.decode(answer, type=list[bytes])
 
 
 class ScoredPayments:
-    """Implements `Rules` by the rule for each payer's tier. It reads the rules once for each block."""
+    """Implements `Rules` from the ledger's AML rule for each payer's tier, cached per block."""
 
     def __init__(self, reader: Callable[[], Ledger], digest: Callable[[Payment], bytes]) -> None:
         self._reader, self._digest = reader, digest
-        self._height = 0  # genesis asks for no scores, and has no block that proves its rules
+        self._height = 0  # genesis requires no scores, and no block proves its rules
         self._within_ms: dict[tuple[str, int], int] = {}
         self._speaker: bytes | None = None
 
     def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
-        """See `Rules`. The service counts each question for the payer's next payment, so none is asked that the node would not order anew."""
+        """Return the payments that need a score, each with its scoring timeout in ms.
+
+        Payments that the node would not order are skipped, because every score request affects the
+        score of the payer's next payment.
+        """
         payments = {raw: found for raw in bodies if (found := _payment_in(raw)) is not None}
         if not payments:
             return {}
@@ -197,19 +230,21 @@ class ScoredPayments:
         return wanted
 
     def speaker(self) -> bytes | None:
-        """See `Rules`."""
+        """Return the account with the `score` role, or None if no account has it."""
         self._rules(self._reader())
         return self._speaker
 
     def _is_open(self, payment: Payment, reader: Ledger) -> bool:
-        """Return whether it may still be ordered: its deadline has not passed, and it is no repeat. An old id may be free again."""
+        """Return whether a payment can still be ordered: it has not expired and is not a duplicate.
+        An old id may have become free again.
+        """
         if payment.valid_until_ms < reader.time_ms:
             return False
         taken = reader.locate(payment.account, payment.id)
         return taken is None or taken.digest != self._digest(payment)
 
     def _rules(self, reader: Ledger) -> Mapping[tuple[str, int], int]:
-        """Return how many ms a payment waits for its score, by asset and tier."""
+        """Return the scoring timeout in ms for each (asset, tier)."""
         if reader.height != self._height:
             rules, role = (reader.proven(key).value for key in (RULES_KEY, _ROLE_KEY))
             active = active_rules(rules, reader.height + 1)
@@ -228,7 +263,7 @@ def asking(
     now_ms: Callable[[], int],
     registry: CollectorRegistry,
 ) -> ScoredSubmitter | None:
-    """Return what asks this service before it submits to the node; None if no service is named."""
+    """Wrap `node` in a `ScoredSubmitter`, or return None if no fraud service is configured."""
     return ScoredSubmitter(node, service, rules, now_ms, registry) if service else None
 
 
@@ -237,7 +272,9 @@ _PAYMENT: Final = NUMBER_OF[Payment]
 
 
 def _payment_in(raw: bytes) -> Payment | None:
-    """Return the payment that may wait which these bytes are, or None. What is malformed is refused elsewhere."""
+    """Decode `raw` as a holdable payment. Return None for other transactions and for malformed
+    bytes, which are refused elsewhere.
+    """
     if begins_with(raw, _PAYMENT):
         with suppress(Refused):
             payment = TRANSACTION.decode(raw)
@@ -246,6 +283,8 @@ def _payment_in(raw: bytes) -> Payment | None:
 
 
 def _has_his_keys(payment: Payment, payer: AccountView) -> bool:
-    """Return whether it names the keys that may spend. The service checks the signatures, which takes longer."""
+    """Return whether a payment lists the payer's required signing keys. The slower signature
+    verification is left to the fraud service.
+    """
     keys = {each.key for each in payment.witnesses}
     return len(keys) == payer.threshold and keys.issubset(payer.keys)

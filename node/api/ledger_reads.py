@@ -1,10 +1,13 @@
-"""Serves reads of the certified ledger: receipts, transactions, accounts, records, blocks; never of blocks that are not
-final yet.
+"""Handlers that read receipts, transactions, accounts, records and blocks from the certified
+ledger. Blocks that are not final are never exposed.
 
-Decided here: what "own" means. `read:own` may see accounts of the principal's participant, and receipts where that
-participant pays or is paid. A token that is bound to accounts sees their records, what they paid, and settled payments to them. Account ids are derived from public numbers, so the answers "not yours" (403) and "does
-not exist" (404) may differ. Payments' ids may be guessed, so for a stranger's account the answer must not show
-whether an id was used.
+`read:own` covers the accounts of the principal's participant and the receipts in which that
+participant pays or is paid. A token bound to accounts covers their records, their outgoing payments
+and their settled incoming payments.
+
+Account ids are derived from public numbers, so responses may distinguish another bank's account
+(403) from a nonexistent one (404). Payment ids can be guessed, so a response must never reveal
+whether another bank's account has used an id.
 """
 
 import asyncio
@@ -46,18 +49,21 @@ _HEIGHT_MAX: Final = 2**63 - 1
 
 _ATTEST: Final = NUMBER_OF[Attest]
 _CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/")
-"""Key prefixes that a token bound to accounts may read: what its balances and limits depend on."""
+"""State key prefixes that a token bound to accounts may read. These records determine its balances
+and limits.
+"""
 
 IDS_AT_ONCE: Final = 128
-"""Ids looked up in one turn of the loop: about a millisecond."""
+"""Number of ids looked up per event loop iteration, about a millisecond of work."""
 
 
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.Response]]
 
 
 def confirmable(handler: Handler) -> Handler:
-    """Let a route take `?read=quorum`: its handler then runs only after a quorum has confirmed that nothing final is
-    missing here."""
+    """Add `?read=quorum` support to a handler. With that option, the handler runs only after a
+    quorum confirms that this node has every final block.
+    """
 
     @wraps(handler)
     async def confirmed(request: web.Request) -> web.Response:
@@ -67,10 +73,13 @@ def confirmable(handler: Handler) -> Handler:
             case "quorum":
                 leading = request.app[PARTS].leading
                 if leading is None:
-                    raise Refused(RejectReason.BAD_REQUEST, "An observer confirms no reads.")
+                    raise Refused(
+                        RejectReason.BAD_REQUEST,
+                        "An observer does not support read=quorum. Query a validator instead.",
+                    )
                 await leading.read_at_quorum()
             case _:
-                raise Refused(RejectReason.BAD_REQUEST, "read is local or quorum.")
+                raise Refused(RejectReason.BAD_REQUEST, "read must be local or quorum.")
         return await handler(request)
 
     return confirmed
@@ -78,7 +87,9 @@ def confirmable(handler: Handler) -> Handler:
 
 @confirmable
 async def receipt(request: web.Request) -> web.Response:
-    """Route `receipt`: the document that `tallystick receipt verify` takes."""
+    """Respond with a transaction's receipt, in the format that `tallystick receipt verify`
+    accepts.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, id_ = AccountId(path_bytes(request, "account", 20)), path_bytes(request, "id", 32)
     wanted, digest = query_bytes(request, "body_id", 32), query_bytes(request, "digest", 32)
@@ -88,30 +99,34 @@ async def receipt(request: web.Request) -> web.Response:
         _may_ask_for(principal, account, reader.account(account))
         reader.check_known(_deadline(request))
         raise Refused(
-            RejectReason.NOT_FOUND, "No receipt yet: not ordered, or not known to this node."
+            RejectReason.NOT_FOUND,
+            "No receipt yet: the transaction has not been ordered, or this node does not know it.",
         )
     found = await request.app[TURNS].receipt(reader, place.height, place.index)
-    # Only a client that had the signed bytes knows their body id.
+    # Only a client that had the signed bytes can know the body id.
     is_sender = wanted == found.outcome.body_id
-    _may_see_receipt(parts, principal, found, is_sender)  # before anything is revealed
+    _may_see_receipt(parts, principal, found, is_sender)  # authorize before revealing anything
     if digest is not None and place.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
-            "The id was taken by another digest; ask with body_id for a rejected repeat.",
+            "The id was used by a transaction with another digest. To get the receipt of a "
+            "rejected duplicate, pass its body_id.",
             taken_by=place.digest,
         )
     if (found.outcome.account, found.outcome.id) != (account, id_) or (
         wanted not in (None, found.outcome.body_id)
     ):
-        raise Refused(RejectReason.NOT_FOUND, "No receipt of that body for this account and id.")
+        raise Refused(
+            RejectReason.NOT_FOUND, "There is no receipt with that body_id for this account and id."
+        )
     if not _may_see_findings(parts, principal, found):
         found = without_findings(found)
-    # Send the receipt's canonical text, so that what `curl` saves is a file that verifies.
+    # Use the canonical encoding, so that a response saved with `curl` can be verified.
     return web.Response(body=receipt_to_bytes(found), content_type="application/json")
 
 
 async def used_ids(request: web.Request) -> web.Response:
-    """Route `used_ids`: of a list of ids those that the account has used."""
+    """Respond with the subset of the requested ids that the account has already used."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, reader = AccountId(path_bytes(request, "account", 20)), parts.node.reader
     _may_ask_for(principal, account, reader.account(account))
@@ -142,7 +157,9 @@ def _has_every_block(reader: Ledger) -> bool:
 async def _with_receipts(
     request: web.Request, answer: schemas.IdsResponse, places: Mapping[int, Sequence[int]]
 ) -> schemas.IdsResponse:
-    """Return the answer with the transactions of these places (height → indexes) and their receipts, as many as fit into one."""
+    """Add the transactions at `places` (height to indexes) and their receipts to `answer`, up to
+    the response size limit.
+    """
     reader, room = request.app[PARTS].node.reader, bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     transactions: list[str] = []
     bundles: list[str] = []
@@ -150,7 +167,8 @@ async def _with_receipts(
         block = reader.block(height)
         if block is None or room <= 0:
             break
-        # Payments that ended in a later block than the one that ordered them have no bytes here: they are asked for one by one.
+        # A payment that was decided in a later block than the one that ordered it has no bytes in
+        # this block. Clients fetch those receipts individually.
         here = [index for index in sorted(indexes) if index < len(block.bodies)]
         if not _may_see_attestations(request[PRINCIPAL]):
             here = [index for index in here if not begins_with(block.bodies[index], _ATTEST)]
@@ -168,13 +186,14 @@ async def _with_receipts(
 
 @confirmable
 async def absence(request: web.Request) -> web.Response:
-    """Route `absence`: the node's part of the proof that a transaction was never ordered; the client adds the
-    transaction."""
+    """Respond with a non-inclusion proof for a transaction. The client adds the transaction itself
+    to complete the proof.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, id_ = AccountId(path_bytes(request, "account", 20)), path_bytes(request, "id", 32)
     digest, until_ms = query_bytes(request, "digest", 32), _deadline(request)
     if digest is None or until_ms is None:
-        raise Refused(RejectReason.BAD_REQUEST, "digest and valid_until_ms are needed.")
+        raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
     reader = parts.node.reader
     if Scope.READ_ALL not in principal.scopes:
         _may_see_account(principal, account, reader.account(account))
@@ -182,14 +201,16 @@ async def absence(request: web.Request) -> web.Response:
         raise Refused(RejectReason.NOT_FOUND, "No block is certified yet.")
     async with request.app[TURNS].turn():
         finish = reader.absence(account, id_, digest, until_ms)
-        # Sorting and hashing a full window takes half a second, so this runs on a thread.
+        # Sorting and hashing a full window takes half a second, so use a thread.
         proof = await asyncio.to_thread(finish)
     return web.json_response(body=msgspec.json.encode(to_document(proof)))
 
 
 @confirmable
 async def transaction(request: web.Request) -> web.Response:
-    """Route `transaction`: the transaction's result and place if it is ordered, else whether it waits at this node."""
+    """Respond with a transaction's result and position if it has been ordered, or report that it is
+    pending at this node.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, id_ = AccountId(path_bytes(request, "account", 20)), path_bytes(request, "id", 32)
     reader = parts.node.reader
@@ -203,7 +224,8 @@ async def transaction(request: web.Request) -> web.Response:
     if not parts.waits(account, id_):
         reader.check_known(_deadline(request))
         raise Refused(
-            RejectReason.NOT_FOUND, "Neither on the certified ledger nor waiting at this node."
+            RejectReason.NOT_FOUND,
+            "The transaction is neither on the certified ledger nor pending at this node.",
         )
     _may_see_account(principal, account, record)
     waiting = schemas.TransactionResponse(account=account.hex(), id=id_.hex(), state="received")
@@ -211,12 +233,14 @@ async def transaction(request: web.Request) -> web.Response:
 
 
 def _deadline(request: web.Request) -> int | None:
-    """Return the query's `valid_until_ms`, or None."""
+    """Parse the `valid_until_ms` query parameter, or return None if it is absent."""
     text = request.query.get("valid_until_ms")
     if text is None:
         return None
     if not _UNTIL_MS.fullmatch(text):
-        raise Refused(RejectReason.BAD_REQUEST, "valid_until_ms is a time in milliseconds.")
+        raise Refused(
+            RejectReason.BAD_REQUEST, "valid_until_ms must be a Unix time in milliseconds."
+        )
     return int(text)
 
 
@@ -240,7 +264,9 @@ def _ordered(found: Receipt) -> schemas.TransactionResponse:
 
 @confirmable
 async def account(request: web.Request) -> web.Response:
-    """Route `account`: an account's balances and headroom, with a proof that leads to a certificate."""
+    """Respond with an account's balances and remaining AML limits, and a proof against a certified
+    state root.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     id_ = AccountId(path_bytes(request, "account", 20))
     reader = _certified(parts)
@@ -282,7 +308,9 @@ async def account(request: web.Request) -> web.Response:
 
 @confirmable
 async def record(request: web.Request) -> web.Response:
-    """Route `record`: one record of the state, or the proof that there is none. What `curl` saves is a file that verifies."""
+    """Respond with a state record and its proof, or with proof that it does not exist. The response
+    body can be saved and verified offline.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     key, reader = key_of(request.query.get("name", "")), _certified(parts)
     is_bound = principal.is_customer and Scope.READ_ALL not in principal.scopes
@@ -296,7 +324,7 @@ async def record(request: web.Request) -> web.Response:
             _may_see_account(principal, named, reader.account(named))
     if key.startswith(
         APPOINTED
-    ):  # whoever knew the amount above which two decide would stay below it
+    ):  # a payer who knew the dual approval threshold could stay below it
         bank = int.from_bytes(key.removeprefix(APPOINTED), "big")
         whole = principal.participant == bank and not principal.is_customer
         if not whole and Scope.READ_ALL not in principal.scopes:
@@ -306,10 +334,12 @@ async def record(request: web.Request) -> web.Response:
 
 
 def _certified(parts: ApiParts) -> Ledger:
-    """Return the ledger. Raises `Refused(NOT_READY)` if no block is certified yet, so that nothing can be proven."""
+    """Return the ledger reader. Raises `Refused(NOT_READY)` until the first block is certified,
+    because proofs need one.
+    """
     if parts.node.reader.height == 0:
         raise Refused(
-            RejectReason.NOT_READY, "No block is certified yet; there is nothing to prove."
+            RejectReason.NOT_READY, "No block is certified yet, so the node cannot provide proofs."
         )
     return parts.node.reader
 
@@ -326,14 +356,14 @@ def _balances(parts: ApiParts, record: AccountView) -> list[schemas.Balance]:
 
 @confirmable
 async def block(request: web.Request) -> web.Response:
-    """Route `block`: one certified block."""
+    """Respond with the certified block at the requested height."""
     parts = request.app[PARTS]
     text = request.match_info["height"]
     if not (text.isascii() and text.isdecimal() and len(text) <= 19 and int(text) <= _HEIGHT_MAX):
-        raise Refused(RejectReason.BAD_REQUEST, "height is a decimal number below 2**63.")
+        raise Refused(RejectReason.BAD_REQUEST, "height must be a decimal number below 2**63.")
     found = parts.node.reader.block(int(text))
     if found is None:
-        raise Refused(RejectReason.NOT_FOUND, "There is no certified block of this height here.")
+        raise Refused(RejectReason.NOT_FOUND, "This node has no certified block at this height.")
     return _model(
         schemas.BlockResponse(
             height=found.header.height,
@@ -381,8 +411,9 @@ def _may_see_attestations(principal: Principal) -> bool:
 
 
 def _may_see_findings(parts: ApiParts, principal: Principal, found: Receipt) -> bool:
-    """Return whether the principal may see what AML rules saw: only the payer's bank and the supervisor may, since it would tip off a
-    payee."""
+    """Return whether the principal may see a receipt's AML findings. Only the payer's bank and the
+    supervisor may, to avoid tipping off the payee.
+    """
     payer = AccountId(found.outcome.account)
     return Scope.READ_ALL in principal.scopes or (
         not principal.is_customer and _is_own(principal, payer, parts.node.reader.account(payer))
@@ -390,20 +421,25 @@ def _may_see_findings(parts: ApiParts, principal: Principal, found: Receipt) -> 
 
 
 def _may_see_account(principal: Principal, account: AccountId, record: AccountView | None) -> None:
-    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal may read everything, or the account is its own."""
+    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal has `read:all` or owns the account."""
     if Scope.READ_ALL not in principal.scopes and not _is_own(principal, account, record):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
 
 
 def _may_ask_for(principal: Principal, account: AccountId, record: AccountView | None) -> None:
-    """Check this before answering "not found": a principal that may not see an account's payments must get the same
-    answer for used and unused ids. An account that does not exist has used none."""
+    """Check access to an account before responding with "not found".
+
+    An unauthorized principal must get the same response for used and unused ids. A nonexistent
+    account has no used ids to hide.
+    """
     if record is not None:
         _may_see_account(principal, account, record)
 
 
 def _is_own(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
-    """Return whether the account is one that the token names, or else one of the principal's participant."""
+    """Return whether the account is listed in the principal's token or, if the token is not bound
+    to accounts, belongs to its participant.
+    """
     if principal.is_customer:
         return account in principal.accounts
     return record is not None and record.participant == principal.participant is not None

@@ -1,5 +1,6 @@
-"""Counts requests and transactions, and shows the node's status, for Prometheus. Labels are routes and codes, never
-clients' data."""
+"""Prometheus metrics for the node's requests, submitted transactions and status. Labels contain
+only routes and codes, never client data.
+"""
 
 from collections.abc import Callable, Iterator
 
@@ -13,44 +14,49 @@ from tallystick.server.http.metrics import RequestMeters
 
 
 class Meters(RequestMeters):
-    """Also counts submitted transactions."""
+    """HTTP request metrics, plus a counter of submitted transactions."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         super().__init__(registry)
         self.transactions = Counter(
             "tallystick_submitted_transactions",
-            "Transactions submitted here, by the state reached or the reason given.",
+            "Transactions submitted to this node, by resulting state and reason code.",
             ("state", "reason"),
             registry=registry,
         )
-        # Shown from the start on: Prometheus sees no growth in a counter that begins with the first refusals.
+        # Start at 0: Prometheus cannot see an increase in a series that appears with the first
+        # refusal.
         self.transactions.labels("refused", RejectReason.OVERLOADED.code)
 
 
 class NodeGauges(Collector):
-    """Shows the node's status as metrics, read when they are scraped, so that nothing is counted twice."""
+    """Prometheus collector that reads the node's status at scrape time instead of keeping separate
+    counters.
+    """
 
     def __init__(self, status: Callable[[], StatusView], now_ms: Callable[[], int]) -> None:
         self._status = status
         self._now_ms = now_ms
 
     def describe(self) -> Iterator[GaugeMetricFamily]:
-        """Return nothing, because the node may not have started when this is registered."""
+        """Return no metric descriptions, because the collector may be registered before the node
+        starts.
+        """
         return iter(())
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         status = self._status()
         for name, meaning, value in (
-            ("height", "Certified height.", status.height),
-            ("first_height", "First block that is here.", status.first),
-            ("view", "View of the consensus.", status.view),
-            ("pool_transactions", "Transactions that wait to be ordered.", status.pool_size),
+            ("height", "Height of the latest certified block.", status.height),
+            ("first_height", "Height of the oldest block stored on this node.", status.first),
+            ("view", "Current PBFT view or Raft term.", status.view),
+            ("pool_transactions", "Transactions in the mempool.", status.pool_size),
             ("blocks_in_flight", "Proposals that are not yet certified.", status.in_flight),
             ("peers_up", "Peers with an authenticated session.", len(status.peers_up)),
-            ("block_age_seconds", "Age of the newest block.", self._block_age_s(status)),
+            ("block_age_seconds", "Age of the latest block.", self._block_age_s(status)),
             (
                 "halted",
-                "1 after a broken invariant or a safety alarm.",
+                "1 if the node has halted after an invariant violation or a safety alert.",
                 int(status.halted is not None),
             ),
         ):

@@ -1,6 +1,8 @@
-"""Says in plain fields what became of a transaction that was ordered, for clients that do not look into receipts.
+"""Summarizes an ordered transaction's outcome in plain fields, for clients that do not parse
+receipts.
 
-`state` says how far it has come, `status` what the ledger decided. What waits for money or for a person is not final, and its state says so.
+`state` gives the transaction's progress and `status` the ledger's decision. A payment that is
+queued for funds or held for review is not final, and its state is "waiting".
 """
 
 from dataclasses import dataclass
@@ -11,20 +13,20 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 
 @dataclass(frozen=True, slots=True)
 class Became:
-    """What the ledger's outcome says."""
+    """A transaction's outcome, as shown in API responses."""
 
     state: str
-    """final, or waiting."""
+    """"final" or "waiting"."""
     status: str
-    """settled, rejected, expired; queued or held while it waits."""
+    """"settled", "rejected" or "expired" when final; "queued" or "held" while waiting."""
     reason: str | None
-    """Why it has not settled."""
+    """The reason code if the transaction has not settled."""
     detail: str
-    """The reason as a sentence; empty if it has settled."""
+    """The message for the reason code, or empty if the transaction has settled."""
 
 
 def became(outcome: Outcome) -> Became:
-    """Return what became of a transaction with this outcome."""
+    """Convert a ledger outcome to its API summary."""
     known: RejectReason | None = BY_NUMBER.get(outcome.reason)
     return Became(
         "final" if outcome.final else "waiting",

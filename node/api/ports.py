@@ -1,7 +1,8 @@
-"""What the HTTP API needs of the node: to submit transactions, and to read the certified ledger and the node's status.
+"""The interfaces through which the HTTP API submits transactions and reads the certified ledger and
+node status.
 
-`node.composition` connects these ports to `node.runtime.event_loop` and `node.core`; tests connect them to fakes. Attributes
-are read-only here, whatever the object behind the port allows.
+`node.composition` connects them to `node.runtime.event_loop` and `node.core`, and tests connect
+them to fakes. All attributes are read-only, even if the underlying object is mutable.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +25,7 @@ from tallystick.node.core.events import Wait
 
 
 class AccountView(Protocol):
-    """One account's record, read-only. Amounts are in minor units."""
+    """A read-only view of an account record. Amounts are in minor units."""
 
     @property
     def participant(self) -> int: ...
@@ -38,16 +39,18 @@ class AccountView(Protocol):
     def keys(self) -> Sequence[bytes]: ...
     @property
     def balances(self) -> Sequence[tuple[str, int]]:
-        """(asset code, minor units), by code."""
+        """The balances as (asset code, minor units), sorted by code."""
         ...
 
     def window(self, code: str, /) -> Window | None:
-        """Return what the account has sent of an asset, or None."""
+        """Return the rolling window of the account's outgoing payments in an asset, or None if it
+        has none.
+        """
         ...
 
 
 class LocationView(Protocol):
-    """The place of a transaction on the ledger."""
+    """A transaction's position on the ledger."""
 
     @property
     def height(self) -> int: ...
@@ -58,7 +61,7 @@ class LocationView(Protocol):
 
 
 class BlockView(Protocol):
-    """One certified block; `certificate` None when a later block certifies it."""
+    """A certified block. `certificate` is None if a later block certifies it."""
 
     @property
     def header(self) -> Header: ...
@@ -70,12 +73,12 @@ class BlockView(Protocol):
     def body_ids(self) -> Sequence[bytes]: ...
     @property
     def bodies(self) -> Sequence[bytes]:
-        """The transactions; empty ones if this node has them no more."""
+        """The encoded transactions. An entry is empty if this node no longer stores it."""
         ...
 
 
 class Ledger(Protocol):
-    """The certified ledger, without blocks that are not final yet."""
+    """Read access to the certified ledger, which excludes blocks that are not final."""
 
     @property
     def height(self) -> int: ...
@@ -87,67 +90,87 @@ class Ledger(Protocol):
     def state_root(self) -> bytes: ...
     @property
     def level(self) -> int:
-        """By which rules the next block is executed."""
+        """The protocol level under which the next block will be executed."""
         ...
 
     def account(self, account: AccountId, /) -> AccountView | None: ...
     def proven(self, key: bytes, /) -> ProvenRecord:
-        """Return the record at this key of the state, with a proof from the block whose state it is."""
+        """Return the state record at `key` with a proof against the block that certifies that
+        state.
+        """
         ...
 
     def absence(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Callable[[], AbsenceProof]:
-        """Return a function that gives the proof that this digest was never ordered. Raises `Refused(NOT_FOUND)`
-        while its window is open. The returned function is slow, and raises `Refused(ALREADY_ORDERED)` if the digest
-        was ordered."""
+        """Return a function that builds the non-inclusion proof for a transaction digest.
+
+        Raises `Refused(NOT_FOUND)` while the window that contains the deadline is still open. The
+        returned function is slow, and raises `Refused(ALREADY_ORDERED)` if the transaction was
+        ordered.
+        """
         ...
 
     def locate(self, account: bytes, payment_id: bytes, /) -> LocationView | None:
-        """Return the place of the authorised transaction that took (account, id), or None."""
+        """Return the position of the authorized transaction that used this account and id, or
+        None.
+        """
         ...
 
     def check_known(self, valid_until_ms: int | None, /) -> None:
-        """Call this for a transaction that was not found. Raises `Refused(BELOW_SNAPSHOT)` if one with this deadline
-        may be in a block that this node no longer has."""
+        """Raise `Refused(BELOW_SNAPSHOT)` if a transaction with this deadline could be in a block
+        that this node no longer stores. Call this before reporting a transaction as not found.
+        """
         ...
 
     def locate_body(self, body_id: bytes, /) -> LocationView | None: ...
     def at_hand(self, height: int, /) -> bool:
-        """Return whether the block's trees are in memory, so that a receipt costs microseconds."""
+        """Return whether the block's Merkle trees are cached, so that building a receipt takes only
+        microseconds.
+        """
         ...
 
     def receipt(self, height: int, index: int, /) -> Receipt: ...
     def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
-        """Return the encoded `Bundle` of these transactions' receipts."""
+        """Return the encoded `Bundle` of receipts for the transactions at `indexes` in one
+        block.
+        """
         ...
 
     def block(self, height: int, /) -> BlockView | None: ...
     def run(self, first: int, /) -> bytes:
-        """Return the encoded `node.core.sync.block_ranges.GivenRun` of the blocks from `first` on. May raise
-        `Refused(BELOW_SNAPSHOT)`."""
+        """Return an encoded range of blocks that starts at height `first`. May raise
+        `Refused(BELOW_SNAPSHOT)`.
+        """
         ...
 
     def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
-        """Return the checkpoint at this height, or the newest if None. May raise `Refused(NOT_FOUND)`."""
+        """Return the checkpoint at `height`, or the latest if it is None. May raise
+        `Refused(NOT_FOUND)`.
+        """
         ...
 
     def consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, Sequence[bytes]]:
-        """Return (first root, second root, proof) for the histories up to two heights. May raise
-        `Refused(NOT_FOUND)`."""
+        """Return (first root, second root, consistency proof) for two heights. May raise
+        `Refused(NOT_FOUND)`.
+        """
         ...
 
     def links(self, first: int, count: int, /) -> bytes:
-        """Return at most `count` links from a height on, joined. May raise `Refused(NOT_FOUND)`."""
+        """Return up to `count` concatenated block hashes, starting at height `first`. May raise
+        `Refused(NOT_FOUND)`.
+        """
         ...
 
     def evidence(self) -> Sequence[EvidenceFile]:
-        """Return the evidence against members that signed two contradictory statements. The order never changes."""
+        """Return the evidence against validators that signed conflicting statements, in a stable
+        order.
+        """
         ...
 
 
 class StatusView(Protocol):
-    """The node's status. `halted` is the reason why it has halted, or None."""
+    """The node's status. `halted` is the reason for a halt, or None."""
 
     @property
     def node(self) -> int: ...
@@ -163,7 +186,7 @@ class StatusView(Protocol):
     def height(self) -> int: ...
     @property
     def first(self) -> int:
-        """Height of the first block that is here."""
+        """Height of the oldest block stored on this node."""
         ...
 
     @property
@@ -184,14 +207,16 @@ class StatusView(Protocol):
     def waiting(self) -> Waiting: ...
     @property
     def peers_down(self) -> Sequence[tuple[NodeId, int]]:
-        """Other members that are not connected, each with the time since when, in milliseconds."""
+        """The disconnected validators, each with the time in milliseconds at which it
+        disconnected.
+        """
         ...
 
     @property
     def catch_up_to(self) -> int | None: ...
     @property
     def final_since_start(self) -> bool:
-        """True once a block has become final since the process started."""
+        """Whether any block has become final since the process started."""
         ...
 
     @property
@@ -201,7 +226,7 @@ class StatusView(Protocol):
 
 
 class Node(Protocol):
-    """A node to read from: a member or an observer."""
+    """Read access to a validator or an observer."""
 
     @property
     def reader(self) -> Ledger: ...
@@ -209,11 +234,13 @@ class Node(Protocol):
 
 
 class Submitter(Protocol):
-    """Takes transactions: the driver of a member."""
+    """Accepts transactions for ordering. Implemented by a validator's driver."""
 
     @property
     def has_room(self) -> bool:
-        """False while the node takes nothing new; large requests are then refused unread."""
+        """False while the node accepts no new transactions. Bulk requests are then refused without
+        being read.
+        """
         ...
 
     async def submit(
@@ -223,26 +250,33 @@ class Submitter(Protocol):
         participant: ParticipantId | None,
         timeout_s: float,
     ) -> tuple[Answer, ...]:
-        """Submit transactions, and return one answer for each, in order; after a time-out, the state reached so far.
-        May raise `Refused`."""
+        """Submit transactions and return one result for each, in order. After a timeout, each
+        result is the state reached so far. May raise `Refused`.
+        """
         ...
 
 
 class Leading(Protocol):
-    """What only a member can do: confirm that nothing final is missing here, let another member lead, and sign that it knows a level."""
+    """Operations that only a validator supports: quorum reads, leadership transfer and signing
+    readiness for a protocol upgrade.
+    """
 
     async def read_at_quorum(self) -> None:
-        """Return once the certified ledger here holds everything that was final anywhere when this was called.
-        Raises `Refused` with NOT_CONFIRMED if no quorum says so in time."""
+        """Wait until this node has every block that was final anywhere at the time of the call.
+        Raises `Refused(NOT_CONFIRMED)` if no quorum confirms that in time.
+        """
         ...
 
     async def hand_over(self, to: NodeId | None) -> bool:
-        """Ask another member to lead; returns True once one does, False if none took over in time. Raises `Refused`
-        with NOT_LEADER if this member does not lead."""
+        """Transfer leadership, and return whether another validator took over in time. Raises
+        `Refused(NOT_LEADER)` if this node is not the leader.
+        """
         ...
 
     async def ready_for(self, level: int) -> Ready:
-        """Return this member's word that it is ready for a level, good for an hour. `Refused` with WRONG_LEVEL or NOT_READY."""
+        """Sign a statement, valid for one hour, that this validator is ready for a protocol level.
+        Raises `Refused` with WRONG_LEVEL or NOT_READY.
+        """
         ...
 
 
@@ -250,21 +284,23 @@ class Arrivals(Protocol):
     """Lets callers wait for the next final block."""
 
     async def next(self) -> None:
-        """Return once a block has become final."""
+        """Wait until the next block becomes final."""
         ...
 
 
 class AuditView(Protocol):
-    """What an observer found by executing every block itself."""
+    """The results of an observer's independent execution of every block."""
 
     @property
     def lag_ms(self) -> int:
-        """Age of the newest block executed here, by this process's clock."""
+        """Age of the latest block that the observer has executed, by its own clock."""
         ...
 
     @property
     def blocks_executed(self) -> int: ...
     @property
     def divergence(self) -> str | None:
-        """How the members' certified result differs from ours; None if it never did."""
+        """How the validators' certified result differs from the observer's, or None if they have
+        always matched.
+        """
         ...

@@ -1,6 +1,7 @@
-"""Tells which keys a bank's root account has today, so that payers can check what the bank has signed.
+"""Serves the current keys of a bank's root account, so that payers can verify the bank's
+signatures.
 
-Whoever asks hears the keys and how many of them must sign, and nothing else of the account.
+The response contains only the keys and the signing threshold.
 """
 
 from aiohttp import web
@@ -14,15 +15,22 @@ from tallystick.node.api.diagnostics import lag
 
 
 async def root_keys(request: web.Request) -> web.Response:
-    """Route `root_keys`. It never answers 404, by which wallets know a release without this route."""
+    """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
+    that to mean an older node without this route.
+    """
     parts = request.app[PARTS]
     banks = {str(each.id): each.id for each in parts.network.genesis.participants}
     bank = banks.get(request.match_info["bank"])
     if bank is None:
-        raise Refused(RejectReason.BAD_REQUEST, "bank is a participant's number in genesis.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "bank must be the number of a participant in the genesis document.",
+        )
     record = parts.node.reader.account(account_id(parts.network.chain, bank, 0))
     if record is None or lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
-        raise Refused(RejectReason.NOT_READY, "This node may have missed a change of keys.")
+        raise Refused(
+            RejectReason.NOT_READY, "This node is not caught up and may have missed a key change."
+        )
     model = schemas.RootKeysResponse(
         bank=bank, keys=[key.hex() for key in record.keys], threshold=record.threshold
     )

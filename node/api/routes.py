@@ -1,8 +1,8 @@
-"""The table of all routes of a node's API: who may use each, what it takes and what it answers.
+"""The node's route table, with each route's required scopes, parameters and response type.
 
-A route that is served without a row here, or a row without a handler, stops the node at start (`app`). Any one of a
-row's scopes suffices; None means that the route is open to everybody. An observer serves only `served_by_observer`
-rows, and the guarded ones among them only to `read:all`.
+A handler that is missing from this table, or a route without a handler, prevents startup. Any one
+of a route's scopes is sufficient, and None makes the route public. An observer serves only routes
+marked `served_by_observer`, and requires `read:all` for the protected ones.
 """
 
 from dataclasses import replace
@@ -19,7 +19,7 @@ _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _ACCOUNT_READERS = _READERS | {Scope.READ_ACCOUNTS}
 _ALL_READERS = frozenset({Scope.READ_ALL})
 _ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
-"""Scopes that may read what the whole network shares, such as genesis and checkpoints."""
+"""Scopes that may read network-wide data, such as the genesis document and checkpoints."""
 _OPERATORS = frozenset({Scope.OPERATE})
 _LOOKUP = (
     RejectReason.BAD_REQUEST,
@@ -28,27 +28,39 @@ _LOOKUP = (
     RejectReason.OVERLOADED,
     RejectReason.NOT_READY,
 )
-_NEEDED = "Without it the answer is 400."
+_NEEDED = "Required."
 _DEADLINE = (
     "valid_until_ms",
-    "Its deadline, if you know it: a node whose oldest blocks have gone cannot tell without it whether it was ordered in one of them.",
+    (
+        "The transaction's deadline, if known. A node that has pruned old blocks needs it to rule "
+        "out that the transaction was in one of them."
+    ),
 )
 _READ = (
     "read",
-    '"quorum": answer only after a quorum confirmed that nothing final is missing here; "local" (default): at once.',
+    (
+        '"quorum": respond only after a quorum confirms that this node has every final block. '
+        '"local" (default): respond immediately.'
+    ),
 )
 _BATCHES = (
     "batches",
-    '"each" (default): `holders` and `siblings` stand in every accepted result; "once": each batch stands once, under `batches`.',
+    (
+        '"each" (default): include `holders` and `siblings` in every accepted result. "once": '
+        "list each batch once, under `batches`."
+    ),
 )
 _FORM = (
     "form",
-    '"document" (default): JSON that `tallystick checkpoint verify` takes; "note": the text that transparency-log witnesses cosign.',
+    (
+        '"document" (default): JSON for `tallystick checkpoint verify`. "note": the text that '
+        "transparency log witnesses cosign."
+    ),
 )
 
 
 _BYTES_OR_JSON = ("application/octet-stream", "application/json")
-"""JSON only for clients that accept nothing else."""
+"""Binary by default, and JSON for clients that accept nothing else."""
 _FILE_OR_NOTE = ("application/json", "text/plain")
 
 _OF_A_TRANSACTION = tuple(
@@ -57,7 +69,7 @@ _OF_A_TRANSACTION = tuple(
     if reason.number <= RejectReason.BAD_FIELD.number
     or reason in (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
 )
-"""Reasons for which a node refuses a transaction before it is ordered."""
+"""Reason codes with which a node can refuse a transaction before ordering."""
 
 
 ROUTES: tuple[Route, ...] = (
@@ -66,7 +78,7 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/transactions",
         _SUBMITTERS,
-        "Submit one or many signed transactions and wait for a state.",
+        "Submit one or more signed transactions and wait until they reach the requested state.",
         schemas.TransactionsResponse,
         request=schemas.TransactionsRequest,
         query=(_BATCHES,),
@@ -87,13 +99,19 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/receipts/{account}/{id}",
         _READERS,
-        "The receipt of a transaction, verifiable offline.",
+        "Get a transaction's receipt, which can be verified offline.",
         None,
         query=(
-            ("digest", "32 bytes hex: answer only if the receipt is for this digest."),
+            (
+                "digest",
+                "Return the receipt only if it is for this transaction digest (32 bytes, hex).",
+            ),
             (
                 "body_id",
-                "32 bytes hex: the receipt of this very body (rejected repeats have one too).",
+                (
+                    "Return the receipt for exactly these signed bytes (32 bytes, hex). Rejected "
+                    "duplicates also have receipts."
+                ),
             ),
             _DEADLINE,
             _READ,
@@ -106,10 +124,11 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/accounts/{account}/ids",
         _READERS,
-        "Which of many ids an account has used: ask before a list of payments is signed anew.",
+        "Check which ids an account has already used, for example before signing a list of "
+        "payments again.",
         schemas.IdsResponse,
         request=schemas.IdsRequest,
-        query=(("receipts", "yes: with the transactions and their receipts."),),
+        query=(("receipts", '"yes": include the transactions and their receipts.'),),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.FOREIGN_ACCOUNT),
         served_by_observer=False,
     ),
@@ -118,11 +137,15 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/absences/{account}/{id}",
         _READERS,
-        "The proof that a transaction was never ordered and never can be, once the window of its deadline is closed.",
+        "Get a proof that a transaction was never ordered and never can be. Available once "
+        "the window that contains its deadline has closed.",
         None,
         query=(
-            ("digest", f"32 bytes hex: the transaction's. {_NEEDED}"),
-            ("valid_until_ms", f"Its deadline, which the digest covers. {_NEEDED}"),
+            ("digest", f"The transaction digest (32 bytes, hex). {_NEEDED}"),
+            (
+                "valid_until_ms",
+                f"The transaction's deadline, which is covered by the digest. {_NEEDED}",
+            ),
             _READ,
         ),
         for_payer=True,
@@ -138,7 +161,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/transactions/{account}/{id}",
         _READERS,
-        "Where a transaction stands.",
+        "Get the state of a transaction.",
         schemas.TransactionResponse,
         query=(_DEADLINE, _READ),
         for_payer=True,
@@ -149,7 +172,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}",
         _ACCOUNT_READERS,
-        "An account's balances and headroom on the certified ledger, with proof.",
+        "Get an account's certified balances and remaining AML limits, with a proof.",
         schemas.AccountResponse,
         query=(_READ,),
         refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT),
@@ -159,12 +182,16 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/addresses/{address}",
         _ANYBODY_KNOWN,
-        "Whether an account is found at an Ethereum address: that of a key which can spend from it alone, or of the only one that it was opened with.",
+        "Check whether an Ethereum address belongs to an account. It does if its key alone "
+        "can spend from the account, or if the account was opened with only that key.",
         schemas.AddressResponse,
         query=(
             (
                 "opened",
-                "The place of the transaction that opened the account, such as 48210-17: looked at if its key has been replaced since.",
+                (
+                    "The ledger position of the transaction that opened the account, such as "
+                    "48210-17. Used if the account's key has since been replaced."
+                ),
             ),
         ),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
@@ -174,7 +201,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/banks/{bank}/keys",
         _ANYBODY_KNOWN,
-        "The keys that a bank's root account has today, and how many of them must sign: this node's word.",
+        "Get the current keys and signing threshold of a bank's root account. The response "
+        "has no proof.",
         schemas.RootKeysResponse,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
         served_by_observer=False,
@@ -184,12 +212,16 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/records",
         _ACCOUNT_READERS,
-        "One record of the certified state, or the proof that there is none: a file that `tallystick record verify` takes.",
+        "Get a certified state record, or a proof that it does not exist, in the format that "
+        "`tallystick record verify` accepts.",
         None,
         query=(
             (
                 "name",
-                f"`account/` and 40 hex digits, `asset/USD`, `rules` or `members`. {_NEEDED}",
+                (
+                    "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules` "
+                    f"or `members`. {_NEEDED}"
+                ),
             ),
             _READ,
         ),
@@ -200,7 +232,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/blocks/{height}",
         _ALL_READERS,
-        "A certified block: header, result, certificate, body ids.",
+        "Get a certified block's header, result, quorum certificate and body ids.",
         schemas.BlockResponse,
         query=(_READ,),
         refusals=(*_LOOKUP, RejectReason.BELOW_SNAPSHOT),
@@ -210,13 +242,17 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/blocks",
         _ALL_READERS,
-        "Certified blocks with their transactions and outcomes, as the ledger keeps them: what the books follow.",
+        "Get a range of certified blocks with their transactions and outcomes, in storage "
+        "format. The books service uses this to follow the ledger.",
         None,
         query=(
-            ("from", f"The height of the first one. {_NEEDED}"),
+            ("from", f"The height of the first block. {_NEEDED}"),
             (
                 "wait_ms",
-                f"How long to wait for that block if there is none yet, at most {bounds.BLOCK_WAIT_MS_MAX}; by default not at all.",
+                (
+                    "How long to wait if that block does not exist yet, up to "
+                    f"{bounds.BLOCK_WAIT_MS_MAX} ms. The default is 0."
+                ),
             ),
         ),
         kinds=("application/octet-stream",),
@@ -227,7 +263,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/checkpoints/latest",
         _ANYBODY_KNOWN,
-        "The newest checkpoint: a quorum's one BLS signature, verifiable offline.",
+        "Get the latest checkpoint, which has a quorum's aggregate BLS signature and can be "
+        "verified offline.",
         None,
         query=(_FORM,),
         kinds=_FILE_OR_NOTE,
@@ -239,7 +276,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/checkpoints/{height}",
         _ANYBODY_KNOWN,
-        "The checkpoint at a height, if there is one.",
+        "Get the checkpoint at a given height, if one exists.",
         None,
         query=(_FORM,),
         kinds=_FILE_OR_NOTE,
@@ -251,11 +288,12 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/history/consistency",
         _ANYBODY_KNOWN,
-        "Proof (RFC 6962) that the history up to one certified height begins the history up to another.",
+        "Get a consistency proof (RFC 6962) that the history up to one certified height is a "
+        "prefix of the history up to another.",
         schemas.ConsistencyResponse,
         query=(
             ("from", f"A certified height. {_NEEDED}"),
-            ("to", f"A certified height, not below it. {_NEEDED}"),
+            ("to", f"A certified height that is at least `from`. {_NEEDED}"),
         ),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
     ),
@@ -264,7 +302,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/history/links",
         _ANYBODY_KNOWN,
-        "The links from a height on, 32 bytes each, as many as fit into one answer: the leaves of the history.",
+        "Get consecutive 32-byte block hashes (`links`), up to the response limit. They are "
+        "the leaves of the history's Merkle tree.",
         schemas.LinksResponse,
         query=(("from", f"A certified height. {_NEEDED}"),),
         kinds=_BYTES_OR_JSON,
@@ -275,7 +314,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/status",
         _ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # a wallet reads it when it connects
-        "How this node is: height, view, peers, lag.",
+        "Get the node's status, including its height, view, peers and lag.",
         schemas.StatusResponse,
     ),
     Route(
@@ -283,7 +322,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/why-stalled",
         _ALL_READERS,
-        "Why nothing becomes final: who is awaited, since when, and what would let it go on.",
+        "Diagnose a consensus stall: which validators the node is waiting for, since when, "
+        "and what would resolve it.",
         schemas.WhyStalledResponse,
     ),
     Route(
@@ -291,9 +331,11 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/operations/hand-over",
         _OPERATORS,
-        "Let another member lead; this one must lead now.",
+        "Transfer leadership to another validator. This node must be the current leader.",
         schemas.HandOverResponse,
-        query=(("to", "A member's number; by default whoever suits best."),),
+        query=(
+            ("to", "The id of the validator that should lead. By default, the node chooses one."),
+        ),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_LEADER, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
@@ -302,9 +344,11 @@ ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/operations/ready",
         _OPERATORS | _SUBMITTERS,
-        "Have this member sign that its node knows a level, for the governor's raise. With `submit`, for the governor's token alone.",
+        "Get this validator's signed statement that it is ready for a protocol level, which "
+        "the governor needs for an upgrade. With the `submit` scope, only the governor's "
+        "token is accepted.",
         schemas.ReadyForLevelResponse,
-        query=(("level", f"The network's next level. {_NEEDED}"),),
+        query=(("level", f"The network's next protocol level. {_NEEDED}"),),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.WRONG_LEVEL, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
@@ -313,9 +357,18 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/evidence",
         _ALL_READERS,
-        "Evidence against members that signed two statements which exclude each other, verifiable offline.",
+        "Get evidence against validators that signed conflicting statements. It can be "
+        "verified offline.",
         schemas.EvidenceResponse,
-        query=(("from", "How many to leave out, by epoch, member and position; by default none."),),
+        query=(
+            (
+                "from",
+                (
+                    "The number of documents to skip, in order of epoch, validator and position. The "
+                    "default is 0."
+                ),
+            ),
+        ),
         refusals=(RejectReason.BAD_REQUEST,),
     ),
     Route(
@@ -323,19 +376,20 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/operations/backup",
         _OPERATORS,
-        "The certified ledger of one instant, as rows in framed segments: what `tallystick ledger backup` reads.",
+        "Stream a point-in-time backup of the certified ledger, in the framed format that "
+        "`tallystick ledger backup` reads.",
         schemas.BackupResponse,
         kinds=_BYTES_OR_JSON,
         refusals=(RejectReason.OVERLOADED, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
-    Route("genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "The genesis file.", None),
+    Route("genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "Get the genesis document.", None),
     Route(
         "healthz",
         "GET",
         "/healthz",
         None,
-        "200 while the process runs and has not halted.",
+        "Liveness check. Returns 200 unless the node has halted.",
         schemas.HealthResponse,
         refusals=(RejectReason.NOT_READY,),
     ),
@@ -344,7 +398,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/readyz",
         None,
-        "200 when work may be sent here: caught up, a quorum of peers up, not halted; else 503.",
+        "Readiness check. Returns 200 if the node is caught up, is connected to a quorum and "
+        "has not halted, and 503 otherwise.",
         schemas.ReadyResponse,
     ),
     Route(
@@ -352,16 +407,19 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/metrics",
         METRICS_READERS,
-        "Prometheus metrics. The configuration may open them on loopback.",
+        "Get Prometheus metrics. The node can be configured to serve them without a token on "
+        "loopback.",
         None,
         kinds=("text/plain", "application/openmetrics-text"),
     ),
-    Route("openapi", "GET", "/openapi.json", None, "This description.", None),
+    Route("openapi", "GET", "/openapi.json", None, "Get this OpenAPI document.", None),
 )
 
 
 def observer_routes() -> tuple[Route, ...]:
-    """Return the routes that an observer serves: only reading, and only for those who may read everything."""
+    """Return an observer's routes, which are read-only. The protected ones, except for metrics,
+    require `read:all`.
+    """
     return tuple(
         route
         if route.scopes in (None, METRICS_READERS)

@@ -1,7 +1,9 @@
-"""The shapes of every JSON request and answer, as pydantic models; `server.http.openapi` is generated from them.
+"""Pydantic models of the node's JSON requests and responses, from which the OpenAPI document is
+generated.
 
-Bytes are lower-case hex without 0x in answers; requests may carry 0x and capitals. Amounts are integers in minor units, times
-milliseconds since 1970. A receipt document's own format is written down in docs/reference/wire-formats.md.
+Responses encode bytes as lowercase hex without 0x; requests may use 0x and uppercase. Amounts are
+integers in minor units, and times are Unix times in milliseconds. The receipt format is specified
+in docs/reference/wire-formats.md.
 """
 
 from collections.abc import Mapping
@@ -21,32 +23,38 @@ class _Model(BaseModel):
 
 
 class TransactionsRequest(_Model):
-    """One or more signed transactions."""
+    """A request to submit one or more signed transactions."""
 
     transactions: Annotated[
         list[HexIn], Field(min_length=1, max_length=bounds.REQUEST_TRANSACTIONS_MAX)
     ]
-    """Encoded transactions, hex."""
+    """The encoded transactions, in hex."""
     wait: Literal["received", "accepted", "final"] = "final"
-    """received: on this node's disk; accepted: f+1 members signed that they hold it; final: it has its receipt."""
+    """The state to wait for. received: stored on this node's disk. accepted: f+1 validators have
+    signed that they store it. final: it has a receipt.
+    """
     timeout_ms: Annotated[int, Field(ge=0, le=bounds.TIMEOUT_MS_MAX, strict=True)] = (
         bounds.TIMEOUT_MS_DEFAULT
     )
 
 
 class Holder(_Model):
-    """A member that signed that it holds a durable copy."""
+    """A validator's signed acknowledgement that it has durably stored a batch."""
 
     node: int
     signature: Hex
 
 
 Decided: TypeAlias = Literal["settled", "rejected", "expired", "queued", "held"]
-"""What the ledger has decided. The last two: the payment waits for money, or for a person, and may settle yet."""
+"""The ledger's decision. A payment that is queued (for funds) or held (for review) may still
+settle.
+"""
 
 
 class TransactionResult(_Model):
-    """What became of one transaction so far. `account`, `id`, `digest` are null if the bytes could not be read."""
+    """The current result of a submitted transaction. `account`, `id` and `digest` are null if it
+    could not be decoded.
+    """
 
     body_id: Hex
     account: Hex | None
@@ -54,9 +62,11 @@ class TransactionResult(_Model):
     digest: Hex | None
     state: Literal["refused", "pending", "received", "accepted", "waiting", "final"]
     status: Decided | None
-    """null until the ledger has decided. Money has moved if it is settled."""
+    """The ledger's decision, or null if there is none yet. Money has moved only if it is
+    settled.
+    """
     reason: str | None
-    """Why it was refused, or why it has not settled."""
+    """The reason code if the transaction was refused or has not settled."""
     detail: str
     retryable: bool
     receipt: Document | None
@@ -66,13 +76,17 @@ class TransactionResult(_Model):
 
 
 class TransactionsResponse(_Model):
-    """One result for each transaction, in order. After a time-out: the state reached so far."""
+    """One result per submitted transaction, in order. After a timeout, each result is the state
+    reached so far.
+    """
 
     results: list[TransactionResult]
 
 
 class Batch(_Model):
-    """Transactions that members hold together: each holder signed the digest over the body ids of all of them."""
+    """A batch of transactions that validators have stored. Each holder signed a digest of all their
+    body ids.
+    """
 
     batch: Hex
     holders: list[Holder]
@@ -80,13 +94,15 @@ class Batch(_Model):
 
 
 class ShortTransactionsResponse(TransactionsResponse):
-    """The same with each batch once: `holders` and `siblings` of the results are empty, `batch` says which one is meant."""
+    """A compact submission response that lists each batch once. In the results, `holders` and
+    `siblings` are empty and `batch` identifies an entry of `batches`.
+    """
 
     batches: list[Batch]
 
 
 class IdsRequest(_Model):
-    """Payments' ids of one account."""
+    """The payment ids to look up for one account."""
 
     ids: Annotated[
         list[Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]],
@@ -95,25 +111,33 @@ class IdsRequest(_Model):
 
 
 class IdsResponse(_Model):
-    """Which of them the account has used."""
+    """The requested ids that the account has already used."""
 
     used: list[Hex]
-    """Those under which something was ordered, whatever became of it."""
+    """The ids of ordered transactions, regardless of their outcome."""
     complete: bool
-    """False if this node lacks old blocks: then the others may have been used in one of these."""
+    """False if this node lacks old blocks, in which the remaining ids may have been used."""
     transactions: list[Hex] = []
-    """With `?receipts=yes`: what was signed under the used ids, as far as it fits into an answer."""
+    """With `?receipts=yes`, the signed transactions with the used ids, up to the response size
+    limit.
+    """
     bundles: list[Hex] = []
-    """And its receipts: one bundle (docs/reference/wire-formats.md) for each block."""
+    """The receipts of those transactions, as one bundle per block
+    (docs/reference/wire-formats.md).
+    """
 
 
 class TransactionResponse(_Model):
-    """Where one transaction stands. All but the first three are null until it is ordered."""
+    """The state of a transaction. All fields except `account`, `id` and `state` are null until it
+    is ordered.
+    """
 
     account: Hex
     id: Hex
     state: Literal["received", "waiting", "final"]
-    """received: this node has it, and it is not ordered yet; waiting: it is, and waits for money or for a person."""
+    """received: this node has the transaction, but it is not ordered yet. waiting: it is ordered,
+    and is queued for funds or held for review.
+    """
     digest: Hex | None = None
     body_id: Hex | None = None
     status: Decided | None = None
@@ -121,11 +145,11 @@ class TransactionResponse(_Model):
     height: int | None = None
     index: int | None = None
     opened: Hex | None = None
-    """The account that an OpenAccount was given."""
+    """The id of the account created by an OpenAccount transaction."""
 
 
 class Balance(_Model):
-    """What an account holds of one asset."""
+    """An account's balance in one asset."""
 
     asset: str
     exponent: int
@@ -133,21 +157,23 @@ class Balance(_Model):
 
 
 class Headroom(_Model):
-    """What may still leave the account at the certified time. An asset without both rules is not listed: nothing leaves."""
+    """An account's remaining AML limits for one asset, as of the certified block time. An asset is
+    omitted unless both rules are set, and cannot be sent in that case.
+    """
 
     asset: str
     rule: Literal["R04"]
     cap_minor: int
-    """Rule R01: one payment."""
+    """The limit per payment (rule R01)."""
     limit_minor: int
-    """Rule R04: rolling 24 hours."""
+    """The rolling 24-hour limit (rule R04)."""
     sent_minor: int
     headroom_minor: int
     """The largest single payment that both rules would allow now."""
 
 
 class AccountProof(_Model):
-    """Leads from the account's record to a certified state root."""
+    """A proof that links an account record to a certified state root."""
 
     key: Hex
     value: Hex | None
@@ -157,7 +183,7 @@ class AccountProof(_Model):
 
 
 class AccountResponse(_Model):
-    """One account on the certified ledger."""
+    """An account's state on the certified ledger."""
 
     account: Hex
     participant: int
@@ -174,7 +200,7 @@ class AccountResponse(_Model):
 
 
 class AddressResponse(_Model):
-    """Whether an account is found at an Ethereum address."""
+    """Whether an Ethereum address belongs to an account."""
 
     account: Hex
     address: Hex
@@ -182,7 +208,7 @@ class AddressResponse(_Model):
 
 
 class RootKeysResponse(_Model):
-    """Who signs for a bank today."""
+    """The current keys and signing threshold of a bank's root account."""
 
     bank: int
     keys: list[Hex]
@@ -190,28 +216,30 @@ class RootKeysResponse(_Model):
 
 
 class HandOverResponse(_Model):
-    """Who leads now."""
+    """The result of a leadership transfer."""
 
     handed_over: bool
-    """False: no other member took over in time, and this one may lead on."""
+    """False if no other validator took over in time. This node may then still be the leader."""
     leader: int
     view: int
 
 
 class ReadyForLevelResponse(_Model):
-    """A member's word that its node knows a level, and what it means by it."""
+    """A validator's signed statement that it supports a protocol level. `meaning` is the hash of
+    that level's definition.
+    """
 
     member: int
     level: int
     meaning: Hex
     until_ms: int
-    """It counts in blocks whose time is at most this."""
+    """The latest block time at which the statement is valid."""
     signature: Hex
-    """By the member's vote key."""
+    """The signature made with the validator's vote key."""
 
 
 class BlockResponse(_Model):
-    """One certified block. `certificate` is null when a later block certifies it."""
+    """A certified block. `certificate` is null if a later block certifies it."""
 
     height: int
     link: Hex
@@ -222,24 +250,26 @@ class BlockResponse(_Model):
 
 
 class ConsistencyResponse(_Model):
-    """The history of links up to `from` begins the one up to `to`: RFC 6962 section 2.1.2, checked by RFC 9162 section 2.1.4.2."""
+    """A proof that the history up to `from` is a prefix of the history up to `to` (RFC 6962,
+    section 2.1.2). Verify it as in RFC 9162, section 2.1.4.2.
+    """
 
     sizes: list[int]
-    """Leaves of both trees: each height plus one."""
+    """The leaf counts of the two trees, each equal to the height plus one."""
     roots: list[Hex]
     proof: list[Hex]
 
 
 class LinksResponse(_Model):
-    """Links of neighbouring blocks, in order."""
+    """The hashes of consecutive blocks, in order."""
 
     first: int
-    """Height of the first one."""
+    """Height of the first block."""
     links: list[Hex]
 
 
 class BackupResponse(_Model):
-    """What a backup made now would hold."""
+    """The ledger state that a backup started now would contain."""
 
     height: int
     link: Hex
@@ -247,7 +277,7 @@ class BackupResponse(_Model):
 
 
 class Member(_Model):
-    """A node that votes; `up` is null for the answering node itself."""
+    """A validator. `up` says whether it is connected, and is null for the responding node."""
 
     id: int
     name: str
@@ -255,7 +285,7 @@ class Member(_Model):
 
 
 class Audit(_Model):
-    """What an observer found by executing every block itself."""
+    """The results of an observer's independent execution of every block."""
 
     lag_ms: int
     blocks_executed: int
@@ -263,7 +293,7 @@ class Audit(_Model):
 
 
 class StatusResponse(_Model):
-    """How this node is. `audit` is null unless it is an observer."""
+    """The status of a node. `audit` is null unless the node is an observer."""
 
     network: str
     chain: int
@@ -276,7 +306,9 @@ class StatusResponse(_Model):
     leader: int
     height: int
     first: int
-    """The first block that is here: older ones are in an archive, or were there before the node joined."""
+    """Height of the oldest stored block. Older blocks were archived or predate this node's
+    joining.
+    """
     link: Hex
     state_root: Hex
     block_time_ms: int
@@ -285,29 +317,33 @@ class StatusResponse(_Model):
     peers_up: list[int]
     members: list[Member]
     waiting_for: str
-    """What would let this node go on, in words."""
+    """A description of what the node needs to make progress."""
     alarm: str | None
     halted: str | None
     ready: bool
     release: str
-    """Of the node's software."""
+    """The node's software version."""
     level: int
-    """The ledger's: by which rules its next block is executed."""
+    """The protocol level under which the next block will be executed."""
     level_newest: int
-    """The highest level that this release knows."""
+    """The highest protocol level that this software version supports."""
     audit: Audit | None
 
 
 class EvidenceResponse(_Model):
-    """What this node has met; each document is a file that `tallystick evidence verify` takes."""
+    """The equivocation evidence that this node has collected. Each document can be checked with
+    `tallystick evidence verify`.
+    """
 
     evidence: list[Document]
     total: int
-    """How much this node holds: more than this answer if it did not fit; `?from=` asks for the rest."""
+    """The total number of documents. If the response has fewer, request the rest with `?from=`."""
 
 
 class AwaitedMember(_Model):
-    """A member whose word is missing. `up` is null for the answering node itself: its own disk or machine is awaited."""
+    """A validator that the node is waiting for. `up` is null for the responding node, which is then
+    waiting for its own disk or host.
+    """
 
     id: int
     name: str
@@ -316,51 +352,57 @@ class AwaitedMember(_Model):
 
 
 class WhyStalledResponse(_Model):
-    """Why nothing becomes final; when `stalled` is false, what comes next."""
+    """The diagnosis of a consensus stall. If `stalled` is false, it describes the next expected
+    step.
+    """
 
     stalled: bool
     sentence: str
     phase: str
-    """What is missing: proposal, prepare votes, commit votes, view-change messages, new view, ... (docs/operations/run-a-node.md)."""
+    """What the node is waiting for, such as a proposal, prepare votes, commit votes, view-change
+    messages or a new view (docs/operations/run-a-node.md).
+    """
     awaited: list[AwaitedMember]
     needed: int
-    """How many of `awaited` would be enough."""
+    """The number of validators in `awaited` that must respond."""
     since_ms: int
-    """Since when a final block is owed; later than now: nothing is owed yet."""
+    """The time since which a final block has been due. A future time means that none is due yet."""
     waited_ms: int
     engine: str
     epoch: int
     view: int
-    """PBFT's view or Raft's term."""
+    """The PBFT view or Raft term."""
     leader: int
     height: int
-    """Of the block that is to become final next."""
+    """Height of the next block to become final."""
     unblocks: str
     halted: str | None
     alarm: str | None
     peers_down: list[AwaitedMember]
     catch_up_to: int | None
-    """A certified height that this node lacks; null while it knows of none."""
+    """A certified height that this node has not reached, or null if it knows of none."""
     last_final_height: int
     last_final_time_ms: int
     last_final_age_ms: int
 
 
 class HealthResponse(_Model):
-    """The process runs and has not halted."""
+    """The response of a successful liveness check."""
 
     status: Literal["ok"]
 
 
 class ReadyResponse(_Model):
-    """Whether work should be sent here, and what is missing."""
+    """Whether the node is ready for requests. If it is not, `missing` lists the reasons."""
 
     ready: bool
     missing: list[str]
 
 
 def plain(value: object) -> Any:
-    """Structs and dataclasses become objects by field name, bytes become hex: the JSON form of a proof."""
+    """Convert a value, such as a proof, to JSON types. Structs and dataclasses become objects, and
+    bytes become hex.
+    """
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, Enum):
@@ -375,4 +417,4 @@ def plain(value: object) -> Any:
         return {str(plain(key)): plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [plain(item) for item in value]
-    raise TypeError(f"no JSON form for {type(value).__name__}")
+    raise TypeError(f"cannot convert {type(value).__name__} to JSON")

@@ -1,4 +1,4 @@
-"""Says in the log when nothing becomes final any more, for whom the node waits, and when it goes on."""
+"""Logs consensus stalls, the validators that the node is waiting for, and recovery."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -11,20 +11,22 @@ from tallystick.common.background_tasks import in_background
 from tallystick.node.api.schemas import WhyStalledResponse
 
 LOOK_S: Final = 5.0
-"""Between two looks. A lost leader is replaced within about a second, which is no news."""
+"""Interval between stall checks. Replacing a failed leader takes about a second and is not worth
+logging.
+"""
 
 log = structlog.get_logger("stalls")
 
 
 class StallLog:
-    """Remembers what was told last."""
+    """Logs each consensus stall once, and logs again when progress resumes."""
 
     def __init__(self, explain: Callable[[], WhyStalledResponse]) -> None:
         self._explain = explain
         self._told: tuple[str, tuple[int, ...]] | None = None
 
     def look(self) -> None:
-        """Log that the node waits, once for each thing that it waits for, or that it goes on."""
+        """Log a new stall, a change in what the node is waiting for, or the end of a stall."""
         now = self._explain()
         if not now.stalled or now.waited_ms < 1_000 * LOOK_S:
             if self._told is not None:
@@ -38,14 +40,14 @@ class StallLog:
             log.warning("stalled", why=now.sentence, phase=now.phase, awaited=names)
 
     async def watch(self) -> None:
-        """Look for ever."""
+        """Check for stalls periodically until cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
             self.look()
 
 
 def log_stalls(app: web.Application, explain: Callable[[], WhyStalledResponse]) -> None:
-    """Have stalls logged for as long as `app` is served."""
+    """Log consensus stalls in the background while `app` is running."""
 
     async def watching(_: web.Application) -> AsyncIterator[None]:
         task = in_background(StallLog(explain).watch(), "stalls")

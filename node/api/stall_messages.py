@@ -1,6 +1,6 @@
-"""Says in words what a node waits for: "a connection to one of bank-c, bank-d".
+"""Describes what a stalled node is waiting for, such as "a connection to one of bank-c, bank-d".
 
-Decided here: only the words. What the node waits for, and from whom, is in `consensus.stall_status`.
+This module only formats text. The diagnosis comes from `consensus.stall_status`.
 """
 
 from collections.abc import Mapping
@@ -9,38 +9,39 @@ from typing import Final
 from tallystick.consensus.stall_status import Phase, Waiting, how_many
 
 _SAID: Final[dict[Phase, tuple[str, str]]] = {
-    Phase.PROPOSAL: ("a proposal of {whom}", "a proposal of {whom}"),
-    Phase.OWN_BLOCK: ("the block that {whom} is making", "the block that {whom} is making"),
-    Phase.JUDGEMENT: ("{whom} to judge the proposed block", "{whom} to judge the proposed block"),
-    Phase.PREPARES: ("a prepare vote of {whom}", "prepare votes of {whom}"),
-    Phase.COMMITS: ("a commit vote of {whom}", "commit votes of {whom}"),
-    Phase.VIEW_CHANGES: ("a view-change message of {whom}", "view-change messages of {whom}"),
-    Phase.NEW_VIEW: ("the new view of {whom}", "the new view of {whom}"),
-    Phase.TIP: ("the block of the view's tip from {whom}", "the block of the view's tip from {whom}"),
-    Phase.APPEND_ACKS: ("an append acknowledgement of {whom}", "append acknowledgements of {whom}"),
-    Phase.COUNTERSIGNATURES: ("a countersignature of {whom}", "countersignatures of {whom}"),
-    Phase.ELECTION_VOTES: ("a vote of {whom} in an election", "votes of {whom} in an election"),
+    Phase.PROPOSAL: ("a proposal from {whom}", "a proposal from {whom}"),
+    Phase.OWN_BLOCK: ("the block that {whom} is building", "the block that {whom} is building"),
+    Phase.JUDGEMENT: ("{whom} to validate the proposed block", "{whom} to validate the proposed block"),
+    Phase.PREPARES: ("a prepare vote from {whom}", "prepare votes from {whom}"),
+    Phase.COMMITS: ("a commit vote from {whom}", "commit votes from {whom}"),
+    Phase.VIEW_CHANGES: ("a view-change message from {whom}", "view-change messages from {whom}"),
+    Phase.NEW_VIEW: ("the new-view message from {whom}", "the new-view message from {whom}"),
+    Phase.TIP: ("the view's latest block from {whom}", "the view's latest block from {whom}"),
+    Phase.APPEND_ACKS: ("an append acknowledgement from {whom}", "append acknowledgements from {whom}"),
+    Phase.COUNTERSIGNATURES: ("a countersignature from {whom}", "countersignatures from {whom}"),
+    Phase.ELECTION_VOTES: ("an election vote from {whom}", "election votes from {whom}"),
     Phase.LEADER: ("{whom} to become the leader", "{whom} to become the leader"),
     Phase.CONNECTIONS: ("a connection to {whom}", "connections to {whom}"),
     Phase.ROLLBACK_CHECK: (
-        "the answer of {whom} about what this node's key has signed",
-        "answers of {whom} about what this node's key has signed",
+        "a response from {whom} about what this node's key has signed",
+        "responses from {whom} about what this node's key has signed",
     ),
     Phase.CATCH_UP: ("final blocks from {whom}", "final blocks from {whom}"),
-    Phase.BODIES: ("bodies of transactions from {whom}", "bodies of transactions from {whom}"),
-    Phase.BLOCKS: ("bytes of blocks from {whom}", "bytes of blocks from {whom}"),
+    Phase.BODIES: ("transaction bodies from {whom}", "transaction bodies from {whom}"),
+    Phase.BLOCKS: ("block data from {whom}", "block data from {whom}"),
     Phase.CLOCK: (
         "the proposed block's time, which is ahead of this node's clock",
         "the proposed block's time, which is ahead of this node's clock",
     ),
     Phase.DISK: ("the disk of {whom}", "the disk of {whom}"),
 }  # fmt: skip
-"""For each phase the words for one member, and for several. Phases that are missing here use `Waiting.unblocks`
-instead."""
+"""Singular and plural message templates for each phase. Other phases use `Waiting.unblocks`."""
 
 
 def wanted(waiting: Waiting, names: Mapping[int, str]) -> str:
-    """Return what the node waits for. `names` holds the members' names; one without a name is called by its number."""
+    """Describe what the node is waiting for. `names` maps validator ids to names; a validator
+    without a name is shown by id.
+    """
     said = _SAID.get(waiting.phase)
     if said is None:
         return waiting.unblocks
@@ -49,10 +50,12 @@ def wanted(waiting: Waiting, names: Mapping[int, str]) -> str:
 
 
 def _whom(waiting: Waiting, names: Mapping[int, str]) -> str:
-    """ "bank-c", "bank-c and bank-d", "two of bank-b, bank-c, bank-d"."""
-    listed = [names.get(node, f"member {node}") for node in waiting.awaited]
+    """Format the awaited validators, such as "bank-c and bank-d" or "two of bank-b, bank-c,
+    bank-d".
+    """
+    listed = [names.get(node, f"validator {node}") for node in waiting.awaited]
     if not listed:
-        return "any member"
+        return "any validator"
     if 0 < waiting.needed < len(listed):
         return f"{how_many(waiting.needed)} of {', '.join(listed)}"
     *others, last = listed

@@ -1,4 +1,6 @@
-"""Shows the state of a node, its links and its disk as metrics, judged by the same functions that answer `/readyz` and `why-stalled`."""
+"""Prometheus metrics for the node's state, peer connections and disk. They use the same checks as
+`/readyz` and `why-stalled`.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -19,7 +21,7 @@ from tallystick.node.runtime.telemetry import Reading
 
 
 class Watch(Protocol):
-    """`Telemetry.watch`."""
+    """A function that registers a metric to be read at scrape time, such as `Telemetry.watch`."""
 
     def __call__(
         self,
@@ -32,39 +34,48 @@ class Watch(Protocol):
 
 
 def show_state(parts: ApiParts, app: web.Application) -> None:
-    """Add the node's status and state to its metrics, and log when it waits for others."""
+    """Register the node's status metrics and start logging consensus stalls."""
     log_stalls(app, partial(explained, parts))
     parts.registry.register(NodeGauges(parts.node.status, parts.now_ms))
     parts.registry.register(StateGauges(parts))
 
 
 def show_links(watch: Watch, links: Links) -> None:
-    """Add what the node's links count."""
+    """Register the metrics for the node's peer connections."""
     garbage, outbox = links.garbage_by_peer, links.outbox_bytes_by_peer
-    watch("peer_garbage", "Garbage heard from a peer.", garbage, "peer", "counter")
-    watch("peer_outbox_bytes", "Bytes that wait for a peer.", outbox, "peer")
-    watch("peer_dials", "Dials of peers.", lambda: links.counters.dials, kind="counter")
-    watch("peer_refused", "Peers refused.", lambda: links.counters.refused, kind="counter")
-    misconfigured = "Peers that cannot be connected as they are configured."
+    watch("peer_garbage", "Invalid messages received from a peer.", garbage, "peer", "counter")
+    watch("peer_outbox_bytes", "Bytes queued for a peer.", outbox, "peer")
+    watch(
+        "peer_dials",
+        "Outgoing connection attempts to peers.",
+        lambda: links.counters.dials,
+        kind="counter",
+    )
+    watch(
+        "peer_refused", "Peer connections refused.", lambda: links.counters.refused, kind="counter"
+    )
+    misconfigured = "Peers that cannot be connected because of a configuration error."
     watch("peers_misconfigured", misconfigured, lambda: len(links.faults))
 
 
 def show_disk(watch: Watch, health: DiskHealth) -> None:
-    """Add how the disk of the data is."""
-    watch("disk_write_seconds", "What a synced write takes now.", health.write_seconds)
-    watch("disk_free_bytes", "Room on the disk of the data.", lambda: health.free_bytes)
-    trouble = "1 while the disk of the data is slow, full, or may not be written."
+    """Register the health metrics for the data disk."""
+    watch("disk_write_seconds", "Current duration of a synced disk write.", health.write_seconds)
+    watch("disk_free_bytes", "Free space on the data disk.", lambda: health.free_bytes)
+    trouble = "1 while the data disk is slow, full or not writable."
     watch("disk_trouble", trouble, lambda: bool(health.troubles()))
 
 
 class StateGauges(Collector):
-    """The node's state, read when it is scraped."""
+    """Prometheus collector for the node's readiness, validator connectivity and clock."""
 
     def __init__(self, parts: ApiParts) -> None:
         self._parts = parts
 
     def describe(self) -> Iterator[GaugeMetricFamily]:
-        """Return nothing, because the node may not have started when this is registered."""
+        """Return no metric descriptions, because the collector may be registered before the node
+        starts.
+        """
         return iter(())
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
@@ -73,25 +84,29 @@ class StateGauges(Collector):
         accused = {each.evidence.signer for each in parts.node.reader.evidence()}
         clock_alarm = getattr(status, "clock_alarm", None)
         for name, meaning, value in (
-            ("ready", "1 while clients may send work here.", not missing_for_ready(parts)),
+            (
+                "ready",
+                "1 while the node is ready for client requests.",
+                not missing_for_ready(parts),
+            ),
             (
                 "quorum_missing",
-                "Members that would have to be connected for a quorum.",
+                "Additional validators that must connect to reach a quorum.",
                 members_missing(parts, status),
             ),
             (
                 "members_down",
-                "Other members that are not connected.",
+                "Other validators that are not connected.",
                 sum(1 for node, _ in status.peers_down if node in members),
             ),
             (
                 "members_accused",
-                "Members that vote although there is evidence here against them.",
+                "Current validators against which this node holds equivocation evidence.",
                 sum(1 for signer in accused if signer in members),
             ),
             (
                 "clock_trouble",
-                "1 while this machine's clock and the ledger's time are too far apart.",
+                "1 while this host's clock differs too much from the ledger's time.",
                 clock_alarm is not None,
             ),
         ):

@@ -1,8 +1,8 @@
-"""Serves the node's status, health, readiness and metrics, the hand-over of leadership, and two documents (genesis,
-OpenAPI).
+"""Handlers for status, health checks, metrics, leadership transfer, upgrade readiness, and the
+genesis and OpenAPI documents.
 
-Ready means that transactions sent here will be settled: the node has caught up, a quorum of members is connected,
-and it has not halted.
+A node is ready if it can settle transactions: it has caught up, is connected to a quorum of
+validators and has not halted.
 """
 
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ log = structlog.get_logger("tallystick.operations")
 
 
 def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
-    """Return the reasons why clients should use another node, one sentence each; empty if this one is ready."""
+    """Return the reasons why the node is not ready, or an empty tuple if it is."""
     status = parts.node.status()
     missing: list[str] = []
     if status.halted is not None:
@@ -38,7 +38,8 @@ def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
     members = parts.network.members
     if parts.audit is None and status.node not in members:
         missing.append(
-            f"node {status.node} does not vote in epoch {status.epoch}: it takes no work"
+            f"node {status.node} is not a validator in epoch {status.epoch} and accepts no "
+            "transactions"
         )
     if lacking := members_missing(parts, status):
         wanted = members.quorum if parts.audit is None else 1
@@ -49,7 +50,9 @@ def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
 
 
 def members_missing(parts: ApiParts, status: StatusView) -> int:
-    """Return how many more members must be connected before this node can take part: a quorum with itself, or one for an observer."""
+    """Return how many more validators must connect for this node to operate. A validator needs a
+    quorum, including itself, and an observer needs one validator.
+    """
     members = parts.network.members
     up = {*status.peers_up, status.node}
     wanted = members.quorum if parts.audit is None else 1
@@ -57,7 +60,7 @@ def members_missing(parts: ApiParts, status: StatusView) -> int:
 
 
 async def status(request: web.Request) -> web.Response:
-    """Route `status`: the node's height, view, peers and readiness."""
+    """Respond with the node's height, view, peers and readiness."""
     parts = request.app[PARTS]
     now, network = parts.node.status(), parts.network
     audit = None if parts.audit is None else parts.audit()
@@ -103,17 +106,17 @@ async def status(request: web.Request) -> web.Response:
 
 
 async def hand_over(request: web.Request) -> web.Response:
-    """Route `hand_over`: lets another member lead. Always logs who asked, and the result."""
+    """Transfer leadership to another validator, and log the requester and the result."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     text = request.query.get("to")
     if text is not None and not (text.isascii() and text.isdecimal() and len(text) <= 5):
-        raise Refused(RejectReason.BAD_REQUEST, "to is a member's number.")
+        raise Refused(RejectReason.BAD_REQUEST, "to must be a validator id.")
     to = None if text is None else NodeId(int(text))
     if to is not None and (to not in parts.network.members or to == parts.node.status().node):
-        raise Refused(RejectReason.BAD_REQUEST, f"{to} is no other member's number.")
+        raise Refused(RejectReason.BAD_REQUEST, f"{to} is not the id of another validator.")
     told = log.bind(operation="hand-over", principal=principal.name, to=to)
     try:
-        leading = present(parts.leading, "a member without a driver")
+        leading = present(parts.leading, "the validator has no driver")
         done = await leading.hand_over(to)
     except Refused as refused:
         told.warning("operation", outcome=refused.reason.code)
@@ -125,22 +128,32 @@ async def hand_over(request: web.Request) -> web.Response:
 
 
 async def ready(request: web.Request) -> web.Response:
-    """Route `ready`. Who may submit asks for the governor only: others have no use for the answer."""
+    """Respond with this validator's signed statement that it is ready for a protocol level.
+
+    Without the `operate` scope, only the governor may request it, because nobody else can use it.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    banks = (None, parts.network.genesis.governor)  # None: the token speaks for any bank
+    banks = (None, parts.network.genesis.governor)  # None: the token is valid for any bank
     is_governor = principal.participant in banks and not principal.accounts
     if Scope.OPERATE not in principal.scopes and not is_governor:
         raise Refused(
-            RejectReason.FORBIDDEN, "This needs the scope operate, or the governor's token."
+            RejectReason.FORBIDDEN,
+            "This request requires the scope operate, or the governor's token.",
         )
     text = request.query.get("level", "")
     if not (text.isascii() and text.isdecimal() and len(text) <= 5):
-        raise Refused(RejectReason.BAD_REQUEST, "level is the number of the network's next level.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "level must be the number of the network's next protocol level.",
+        )
     number = int(text)
     if number not in LEVELS:
-        sentence = f"This node's release, {parts.version}, knows levels up to {NEWEST}: install a newer one."
+        sentence = (
+            f"This node's version, {parts.version}, supports protocol levels up to {NEWEST}. "
+            "Install a newer version."
+        )
         raise Refused(RejectReason.WRONG_LEVEL, sentence)
-    said = await present(parts.leading, "a member without a driver").ready_for(number)
+    said = await present(parts.leading, "the validator has no driver").ready_for(number)
     log.warning(
         "operation", operation="ready", principal=principal.name, to=number, outcome="signed"
     )
@@ -155,13 +168,13 @@ async def ready(request: web.Request) -> web.Response:
 
 
 async def genesis(request: web.Request) -> web.Response:
-    """Route `genesis`: the genesis file as `tallystick network init` wrote it."""
+    """Respond with the genesis file as `tallystick network init` wrote it."""
     body = genesis_to_json(request.app[PARTS].network.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
 async def healthz(request: web.Request) -> web.Response:
-    """Route `healthz`: 200 unless the node has halted."""
+    """Respond with 200 unless the node has halted."""
     halted = request.app[PARTS].node.status().halted
     if halted is not None:
         raise Refused(RejectReason.NOT_READY, f"The node has halted: {halted}")
@@ -169,17 +182,17 @@ async def healthz(request: web.Request) -> web.Response:
 
 
 async def readyz(request: web.Request) -> web.Response:
-    """Route `readyz`: 200 if the node is ready, else 503 with the reasons."""
+    """Respond with 200 if the node is ready, or 503 with the reasons if it is not."""
     missing = missing_for_ready(request.app[PARTS])
     answer = {"ready": not missing, "missing": list(missing)}
     return web.json_response(answer, status=503 if missing else 200)
 
 
 async def metrics(request: web.Request) -> web.Response:
-    """Route `metrics`."""
+    """Respond with the node's Prometheus metrics."""
     return metrics_answer(request, request.app[PARTS].registry)
 
 
 async def openapi(request: web.Request) -> web.Response:
-    """Route `openapi`: the description of this API."""
+    """Respond with the API's OpenAPI document."""
     return web.Response(body=request.app[OPENAPI], content_type="application/json")

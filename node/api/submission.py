@@ -1,9 +1,8 @@
-"""Serves POST /v1/transactions: takes transactions as JSON, for people and SDKs, or as msgpack, which is faster, for
-many at once.
+"""Handles POST /v1/transactions, which accepts JSON or, for faster bulk submission, msgpack.
 
-Decided here: the form of both, the quotas, and the answers to a single refusal and to a flood. Not here: whether a
-transaction is valid (`node.core.mempool.admission`), and whether this principal may submit it: the core is told the
-participant, and refuses with FOREIGN_ACCOUNT.
+This module defines both formats, applies the rate limits and builds the responses to refusals and
+overload. The core validates transactions (`node.core.mempool.admission`). It is given the
+principal's participant and refuses other banks' accounts with FOREIGN_ACCOUNT.
 """
 
 import asyncio
@@ -41,14 +40,16 @@ JSON: Final = "application/json"
 MSGPACK: Final = "application/msgpack"
 STATES: Final = {"refused": 0, "received": 1, "accepted": 2, "final": 3, "pending": 4}
 REQUEST_MAX: Final = "Tallystick-Transactions-Max"
-"""Header that says how many transactions one request of this client may have; sent if a request had more."""
+"""Response header with the client's maximum transactions per request. Sent when a request exceeds
+it.
+"""
 RESULTS_AT_ONCE: Final = 64
-"""JSON results made in one turn of the loop: about 3 ms."""
+"""Number of JSON results built per event loop iteration, about 3 ms of work."""
 _WAITS: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
 
 
 class BulkRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The request in msgpack: [wait, timeout_ms, [transaction, ...]]."""
+    """A msgpack submission request: [wait, timeout_ms, [transaction, ...]]."""
 
     wait: Annotated[int, Meta(ge=1, le=3)]
     timeout_ms: Annotated[int, Meta(ge=0, le=bounds.TIMEOUT_MS_MAX)]
@@ -62,8 +63,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 async def submit(request: web.Request) -> web.Response:
-    """Route `submit`: takes transactions, waits for the state that the client asks for, and returns one result for
-    each."""
+    """Submit transactions, wait for the requested state, and respond with one result for each."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     kind = request.content_type
     if kind not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
@@ -74,14 +74,14 @@ async def submit(request: web.Request) -> web.Response:
         )
     bulky = kind == MSGPACK
     if bulky:
-        # Refuse before reading the body: under a flood an answer must cost next to nothing.
+        # Refuse before reading the body, so that refusals stay cheap under overload.
         _refuse_when_full(parts)
     length = request.content_length
-    # A body without a length may be as long as the bound; beyond it aiohttp stops reading.
+    # Assume the maximum size if there is no Content-Length. aiohttp stops reading at that limit.
     size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
     with parts.quotas.reading.of(principal.name, max(1, size)):
         body = await read_body(request)
-    # The body stays in memory until the answer is made, which may take a minute.
+    # The body stays in memory until the response is ready, which may take a minute.
     with parts.quotas.reading.of(principal.name, len(body)):
         try:
             return await (_bulk_answer if bulky else _json_answer)(request, body)
@@ -91,8 +91,11 @@ async def submit(request: web.Request) -> web.Response:
 
 
 async def _bulk_answer(request: web.Request, body: bytes) -> web.Response:
-    """Answer a request in msgpack. If it has more transactions than any quota allows, as many as fit now are taken:
-    older wallets send 500 at once, and send the rest again."""
+    """Handle a msgpack submission.
+
+    If the request exceeds the per-request limit, accept as many transactions as the rate limit
+    allows. Older wallets send 500 at a time and resubmit the rest.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     _refuse_when_full(parts)  # the node may have filled up while the body arrived
     bulk = _bulk(body)
@@ -147,7 +150,7 @@ def _wants_batches_once(request: web.Request) -> bool:
             return False
         case "once":
             return True
-    raise Refused(RejectReason.BAD_REQUEST, "batches is each or once.")
+    raise Refused(RejectReason.BAD_REQUEST, "batches must be each or once.")
 
 
 def _batch(answer: Answer) -> schemas.Batch:
@@ -161,14 +164,17 @@ def _batch(answer: Answer) -> schemas.Batch:
 
 
 def _refuse_when_full(parts: ApiParts) -> None:
-    """Raise `Refused(OVERLOADED)` while the node takes nothing new; aiohttp discards the rest of the body."""
-    if not present(parts.submitter, "a submit route without a submitter").has_room:
+    """Raise `Refused(OVERLOADED)` if the node is not accepting transactions. aiohttp then discards
+    the rest of the body.
+    """
+    if not present(parts.submitter, "the submit route has no submitter").has_room:
         raise Refused(RejectReason.OVERLOADED)
 
 
 async def read_body(request: web.Request) -> bytes:
-    """Return the whole body. Answers 408 if it does not arrive within `BODY_READ_S`; aiohttp answers 413 above
-    `BODY_BYTES_MAX`."""
+    """Read the whole request body. The client gets 408 if it does not arrive within `BODY_READ_S`,
+    and 413 if it exceeds `BODY_BYTES_MAX`.
+    """
     try:
         async with asyncio.timeout(bounds.BODY_READ_S):
             return await request.read()
@@ -177,7 +183,9 @@ async def read_body(request: web.Request) -> bytes:
 
 
 def body_of(body: bytes, shape: type[M]) -> M:
-    """Return a request's JSON. Raises `Refused(BAD_REQUEST)`, which names its first fault."""
+    """Parse a JSON request body as `shape`. Raises `Refused(BAD_REQUEST)` with the first validation
+    error.
+    """
     try:
         return shape.model_validate_json(body)
     except ValidationError as error:
@@ -196,11 +204,11 @@ def _bulk(body: bytes) -> BulkRequest:
 async def _answers(
     request: web.Request, raws: Sequence[bytes], wait: Wait, timeout_ms: int, in_part: bool = False
 ) -> tuple[Answer, ...]:
-    """Submit the transactions, wait, count the results, and return one answer for each of `raws`. `in_part`: submit
-    only as many as the quota allows now.
+    """Submit transactions, update the metrics and return one result for each of `raws`.
 
-    Raises `Refused` if there was room for none and the ledger knows none of them either, or if there are more than
-    will ever fit.
+    With `in_part`, submit only as many as the rate limit allows. Raises `Refused` if the request
+    exceeds the per-request limit, or if there was no capacity and none of the transactions is
+    already known.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     refusal: Refused | None = None
@@ -233,9 +241,10 @@ async def _submitted(
     timeout_ms: int,
     in_part: bool,
 ) -> tuple[Answer, ...]:
-    """Return the core's answers to all of `raws`, or to the first of them if `in_part`. Raises `Refused` if a quota
-    is used up, or if too many requests wait."""
-    submitter = present(parts.submitter, "a submit route without a submitter")
+    """Apply the rate limits and submit `raws` to the core, or only the allowed prefix if `in_part`
+    is set. Raises `Refused` if a limit is exceeded or too many submissions are waiting.
+    """
+    submitter = present(parts.submitter, "the submit route has no submitter")
     quotas, who, bank = parts.quotas, principal.name, principal.participant
     if in_part:
         raws = raws[: quotas.take_some(who, bank, len(raws))]
@@ -246,27 +255,33 @@ async def _submitted(
     with quotas.waiting.of(who, 1):
         answers = await submitter.submit(raws, wait, bank, timeout_ms / 1000)
     invariant(
-        len(answers) == len(raws), "one answer for each body", sent=len(raws), got=len(answers)
+        len(answers) == len(raws),
+        "the number of results differs from the number of transactions submitted",
+        sent=len(raws),
+        got=len(answers),
     )
     return answers
 
 
 def _without_receipt(answer: Answer) -> Answer:
-    """Return a weaker but true answer for a final transaction whose receipt does not fit: the client asks again and
-    gets the receipt."""
+    """Report a final transaction as "received" when its receipt does not fit in the response. That
+    is still true, and the client gets the receipt by asking again.
+    """
     return Answer("received", answer.body_id) if answer.state == "final" else answer
 
 
 def overload_problem(answers: Sequence[Answer]) -> web.Response | None:
-    """Return a 429 answer if every transaction was refused for lack of room, else None."""
+    """Return a 429 response if every transaction was refused for lack of capacity, or None
+    otherwise.
+    """
     for answer in answers:
         if answer.state != "refused" or answer.reason not in OVERLOAD:
             return None
-    return problem(present(answers[0].reason, "a refusal without a reason"))
+    return problem(present(answers[0].reason, "a refused transaction has no reason code"))
 
 
 def _single_refusal(answer: Answer, result: schemas.TransactionResult) -> web.Response:
-    reason = present(answer.reason, "a refusal without a reason")
+    reason = present(answer.reason, "a refused transaction has no reason code")
     facts = {
         "body_id": result.body_id,
         "account": result.account,
@@ -281,8 +296,11 @@ def _single_refusal(answer: Answer, result: schemas.TransactionResult) -> web.Re
 async def result_of(
     request: web.Request, raw: bytes, answer: Answer, batch: schemas.Batch | None
 ) -> schemas.TransactionResult:
-    """Return one transaction's JSON result, with its receipt once it is final. `batch` says who holds it, if the
-    result is to say so. A customer is not told what the rules saw, such as his fraud score."""
+    """Build the JSON result for one transaction, including its receipt if it is final.
+
+    If `batch` is given, the result lists the validators that store the transaction. AML findings,
+    such as the fraud score, are removed for customers.
+    """
     parts, turns = request.app[PARTS], request.app[TURNS]
     account, id_, digest = identify(parts.network, raw)
     receipt, state, status = None, answer.state, None
@@ -312,8 +330,9 @@ async def result_of(
 
 
 def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str | None]:
-    """Return (account, id, digest) in hex. All are None for bytes that are no transaction; the digest is None for
-    another chain's."""
+    """Return a transaction's (account, id, digest) in hex. All three are None if `raw` cannot be
+    decoded, and the digest is None if it is for another chain.
+    """
     if len(raw) > wire_bounds.TRANSACTION_BYTES_MAX:
         return None, None, None
     try:
@@ -326,8 +345,9 @@ def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str 
 
 
 async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Response:
-    """Return the answer in msgpack: [[state, body id, reason number, height, index], ...] and one bundle of receipts
-    for each block with final ones."""
+    """Build the msgpack response: [[state, body id, reason number, height, index], ...] and one
+    receipt bundle per block.
+    """
     reader, turns = request.app[PARTS].node.reader, request.app[TURNS]
     is_customer = request[PRINCIPAL].is_customer
     places: defaultdict[int, set[int]] = defaultdict(set)

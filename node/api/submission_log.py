@@ -1,6 +1,8 @@
-"""One line in the log for each request that submits: what became of it, beside its id, so that one search finds a customer's payment.
+"""Logs one line per submission request with its request id and outcome, so that a single search
+finds a customer's payment.
 
-A request with one transaction names it and its outcome; one with many says how many got how far, and in which blocks.
+A single transaction is logged with its account, id and outcome. A batch is logged with counts per
+state and the block heights.
 """
 
 from collections import Counter
@@ -15,13 +17,15 @@ from tallystick.node.core.effects import Answer
 from tallystick.server.http.error_responses import OVERLOAD
 
 HEIGHTS_MAX: Final = 16
-"""Blocks that one line names. A request of 2,048 transactions fits into a few."""
+"""Maximum block heights in one log line. A request of 2,048 transactions spans only a few
+blocks.
+"""
 
 log = structlog.get_logger("tallystick.api")
 
 
 def log_one(principal: str, result: TransactionResult) -> None:
-    """Log what became of the only transaction of a request."""
+    """Log the result of a request with a single transaction."""
     log.info(
         "submitted",
         principal=principal,
@@ -34,7 +38,7 @@ def log_one(principal: str, result: TransactionResult) -> None:
 
 
 def log_many(principal: str, answers: Sequence[Answer]) -> None:
-    """Log how far the transactions of a request got."""
+    """Log the counts per state and reason code for a request with several transactions."""
     reasons = Counter(each.reason.code for each in answers if each.reason is not None)
     heights = sorted({each.height for each in answers if each.state == "final"})
     log.info(
@@ -48,13 +52,15 @@ def log_many(principal: str, answers: Sequence[Answer]) -> None:
 
 
 def log_refused(principal: str, refused: Refused) -> None:
-    """Log that a request was refused whole. Not for want of room: then there are many, and clients send the same again."""
+    """Log that a whole request was refused. Overload refusals are skipped, because they come in
+    floods and clients retry them.
+    """
     if refused.reason not in OVERLOAD:
         log.info("submission refused", principal=principal, reason=refused.reason.code)
 
 
 def _outcome(receipt: Any) -> dict[str, object]:
-    """What a receipt's document says of its transaction; nothing without one."""
+    """Return the log fields for a receipt's outcome, or no fields if there is no receipt."""
     if receipt is None:
         return {}
     said = receipt["outcome"]

@@ -1,7 +1,8 @@
-"""Reads the list of token issuers that are asked for their keys, and says what each one may give.
+"""Parses the list of trusted identity providers (the `issuers` file) and what each may grant.
 
-Decided here: a bank's own issuer speaks for that bank alone, and gives no scope that the list does not name; both must be written out.
-Not here: how keys are found (`server.auth.oidc_discovery`), how a token is verified (`server.auth.tokens`), how people sign in (`services.books.web`).
+A bank's own provider can issue tokens only for that bank, and only with the listed scopes. Both
+limits must be set explicitly. Key discovery is in `server.auth.oidc_discovery`, token verification
+in `server.auth.tokens`, and browser login in `services.books.web`.
 """
 
 import tomllib
@@ -17,7 +18,7 @@ from tallystick.server import bounds
 from tallystick.server.auth.tokens import SCOPE_CLAIMS, Powers, Scope, known_scopes
 
 ANY: Final = "any"
-"""Written in the place of a participant's number: this issuer may speak for every bank."""
+"""The `participant` value that lets a provider issue tokens for any bank."""
 
 _FIELDS: Final = frozenset(
     {
@@ -37,55 +38,66 @@ _PEOPLE: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
 
 @dataclass(frozen=True, slots=True)
 class People:
-    """How people sign in to the books' pages with this issuer."""
+    """OpenID Connect client settings for logging in to the books service's web UI."""
 
     client: str
-    """The books' client id there."""
+    """The books service's client id at the identity provider."""
     secret: Path
-    """File with the client's secret in its first line."""
+    """File whose first line is the client secret."""
     acr: frozenset[str] = frozenset()
     amr: frozenset[str] = frozenset()
-    """What proves a second factor: `acr` is one of these, or `amr` names one of those."""
+    """Values that prove multi-factor authentication. The `acr` claim must be in `acr`, or the `amr`
+    claim must contain a value from `amr`.
+    """
     scope: str = "openid"
-    """What is asked for when somebody signs in, with spaces between."""
+    """Space-separated scopes to request at login."""
 
 
 @dataclass(frozen=True, slots=True)
 class IssuerEntry:
-    """One issuer of the list."""
+    """The configuration of one identity provider."""
 
     name: str
-    """For people; in logs, metrics and on the sign-in page."""
+    """Display name for logs, metrics and the login page."""
     url: str
-    """What its tokens have as `iss`, and where its discovery document lies."""
+    """The `iss` claim of the provider's tokens, and the base URL of its discovery document."""
     powers: Powers
     authority: Path | None = None
-    """Whose TLS certificates are believed there; None: the system's authorities."""
+    """CA file for verifying the provider's TLS certificate. None uses the system trust store."""
     certificates: Path | None = None
-    """Authorities whose client certificates may be presented beside a token. They give no right by themselves."""
+    """CA file for client certificates that may accompany a token. Such a certificate grants no
+    permissions by itself.
+    """
     people: People | None = None
     audience: str = ""
-    """What its tokens have as `aud`; empty: the network's number."""
+    """The expected `aud` claim. Empty means the network's chain id."""
     scope_claims: tuple[str, ...] = SCOPE_CLAIMS
-    """Where its tokens name their scopes: the first of these claims that a token has."""
+    """Claims that may contain the scopes. The first one present in a token is used."""
 
     def client(self) -> Issuer:
-        """What asks it."""
+        """Return an OpenID Connect client for this provider."""
         return Issuer(self.url, self.authority)
 
 
 def load_issuers(path: Path) -> tuple[IssuerEntry, ...]:
-    """Read the list, `[[issuer]] name, url, participant, scopes, authority?, certificates?, [issuer.people]?`. Raises `ValueError`, which
-    says what is wrong, and `OSError`."""
+    """Load the identity providers from a TOML file.
+
+    Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
+    `authority`, `certificates`, `audience`, `scope_claims` and `[issuer.people]`. Raises
+    `ValueError` if the file is invalid and `OSError` if it cannot be read.
+    """
     try:
         document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))
     except ValueError as error:
-        raise ValueError(f"{path}: is not TOML: {error}") from None
+        raise ValueError(f"{path}: is not valid TOML: {error}") from None
     entries = document.pop("issuer", [])
     if document:
-        raise ValueError(f"{path}: unknown field {min(document)}; issuers are [[issuer]] tables")
+        raise ValueError(
+            f"{path}: unknown field {min(document)}; list each identity provider in an [[issuer]] "
+            "table"
+        )
     if not isinstance(entries, list) or not 1 <= len(entries) <= bounds.ISSUERS_MAX:
-        raise ValueError(f"{path}: wants 1 to {bounds.ISSUERS_MAX} [[issuer]] tables")
+        raise ValueError(f"{path}: must contain 1 to {bounds.ISSUERS_MAX} [[issuer]] tables")
     found = tuple(
         _entry(entry, path.parent, f"{path}: issuer {n}") for n, entry in enumerate(entries)
     )
@@ -100,15 +112,20 @@ def _entry(entry: Mapping[str, object], folder: Path, where: str) -> IssuerEntry
         raise ValueError(f"{where}: unknown field {min(unknown)}")
     name = _text(entry, "name", where)
     if not name.isprintable() or len(name) > 64:
-        raise ValueError(f"{where}: name wants 1 to 64 characters of one line")
+        raise ValueError(f"{where}: name must be 1 to 64 printable characters")
     where = f"{where} ({name})"
     scopes = entry.get("scopes")
     if not isinstance(scopes, list) or not scopes or len(known_scopes(scopes)) != len(scopes):
-        raise ValueError(f"{where}: scopes must be of {[scope.value for scope in Scope]}")
+        raise ValueError(
+            f"{where}: scopes must be a non-empty list of values from "
+            f"{[scope.value for scope in Scope]}"
+        )
     participant = _participant(entry.get("participant"), where)
     if participant is not None and Scope.READ_ACCOUNTS in scopes:
         raise ValueError(
-            f'{where}: read:accounts wants participant = "{ANY}": no account says whose it is, so this issuer could open other banks\''
+            f'{where}: read:accounts requires participant = "{ANY}", because an account id '
+            "does not identify its bank and this provider could grant access to other banks' "
+            "accounts"
         )
     people = entry.get("people")
     found = IssuerEntry(
@@ -134,22 +151,26 @@ def _participant(value: object, where: str) -> ParticipantId | None:
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 2**32:
         return ParticipantId(value)
     raise ValueError(
-        f'{where}: participant wants the number of the one bank that it speaks for, or "{ANY}"'
+        f"{where}: participant must be the number of the bank that this provider issues tokens "
+        f'for, or "{ANY}"'
     )
 
 
 def _people(table: object, folder: Path, where: str) -> People:
     if not isinstance(table, dict):
-        raise ValueError(f"{where}: wants a table [issuer.people]")
+        raise ValueError(f"{where}: must be an [issuer.people] table")
     if unknown := set(table) - _PEOPLE:
         raise ValueError(f"{where}: unknown field {min(unknown)}")
     secret = _file(table, "secret", folder, where)
     if secret is None:
-        raise ValueError(f"{where}: secret is missing, the file with the client's secret")
+        raise ValueError(
+            f"{where}: secret is missing; set it to the file that contains the client secret"
+        )
     acr, amr = (_texts(table.get(name, []), f"{where}: {name}") for name in ("acr", "amr"))
     if not acr and not amr:
         raise ValueError(
-            f'{where}: wants acr or amr, the values that prove a second factor, such as amr = ["otp"]'
+            f"{where}: set acr or amr to the values that prove a second factor, such as amr = "
+            '["otp"]'
         )
     asked = _text(table, "scope", where).split() if "scope" in table else []
     scope = " ".join(dict.fromkeys(["openid", *asked]))
@@ -159,7 +180,7 @@ def _people(table: object, folder: Path, where: str) -> People:
 def _text(entry: Mapping[str, object], field: str, where: str) -> str:
     value = entry.get(field)
     if not isinstance(value, str) or not value:
-        raise ValueError(f"{where}: {field} is missing, or not text")
+        raise ValueError(f"{where}: {field} is missing or is not a string")
     return value
 
 
@@ -169,7 +190,7 @@ def _texts(value: object, where: str) -> frozenset[str]:
 
 def _ordered(value: object, where: str) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) and each for each in value):
-        raise ValueError(f"{where} wants a list of texts")
+        raise ValueError(f"{where} must be a list of non-empty strings")
     return tuple(value)
 
 
@@ -178,5 +199,5 @@ def _file(entry: Mapping[str, object], field: str, folder: Path, where: str) -> 
         return None
     path = folder / _text(entry, field, where)
     if not path.is_file():
-        raise ValueError(f"{where}: {field}: there is no file {path}")
+        raise ValueError(f"{where}: {field}: file not found: {path}")
     return path

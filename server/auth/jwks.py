@@ -1,8 +1,9 @@
-"""Reads the key set of a token issuer (RFC 7517), from its file or its address.
+"""Parses an identity provider's JSON Web Key Set (RFC 7517).
 
-Decided here: which keys verify tokens, and that the key determines the algorithms, never the token. Keys of other types or for other uses are
-passed over; in a file, one that would count and is private, short or broken is an error. Not here: where a key set comes from (`server.http.credential_store`,
-`server.auth.oidc_discovery`), and when it is fetched anew (`server.auth.oidc_discovery`).
+The key determines the allowed algorithms; the token never does. Keys of other types or for other
+uses are ignored. In a local file, a signing key that is private, too short or malformed is an
+error. Key sets are loaded by `server.http.credential_store` and fetched by
+`server.auth.oidc_discovery`.
 """
 
 import json
@@ -23,34 +24,35 @@ _ALGORITHMS_OF: Final[Mapping[tuple[object, object], tuple[str, ...]]] = {
     ("OKP", "Ed25519"): ("Ed25519", "EdDSA"),
     ("RSA", None): ("RS256", "PS256"),
 }
-"""For each key type (kty, crv) the algorithms that it verifies. The two names of Ed25519 (RFC 8037, RFC 9864) are
-one algorithm."""
+"""Allowed algorithms for each key type (kty, crv). "Ed25519" and "EdDSA" name the same algorithm
+(RFC 8037, RFC 9864).
+"""
 
 _PARAMETERS: Final = {"EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "RSA": ("n", "e")}
-"""The fields that make the public key; all others in an entry only describe it."""
+"""The fields that make up the public key. All other fields of a JWK are metadata."""
 
 
-_NO_SET: Final = f'a key set (JWKS) holds 1 to {bounds.JWKS_KEYS_MAX} keys under "keys"'
+_NO_SET: Final = f'the key set (JWKS) must list 1 to {bounds.JWKS_KEYS_MAX} keys under "keys"'
 
 
 @dataclass(frozen=True, slots=True)
 class IssuerKey:
-    """One public key and the only algorithms that it verifies."""
+    """An identity provider's public key and the algorithms allowed for it."""
 
     algorithms: tuple[str, ...]
     key: PublicKey
 
 
 class _Foreign(Exception):
-    """Raised for a valid key that is not meant for our tokens; the message says why."""
+    """Raised for a valid key that cannot be used to verify tokens. The message gives the reason."""
 
 
 def load_jwks(document: bytes) -> dict[str, IssuerKey]:
-    """Return the keys that verify tokens, by kid. Keys of other types or for other uses are ignored, as RFC 7517
-    (section 5) asks.
+    """Parse a JWKS file and return its token verification keys by key id.
 
-    Raises `ValueError`, which says what is wrong: no key is left, or one that would count is private, too short,
-    broken, or has no kid of its own.
+    Keys of other types or for other uses are ignored (RFC 7517, section 5). Raises `ValueError` if
+    no usable key remains, or if a signing key is private, too short, malformed or lacks a unique
+    `kid`.
     """
     keys = _entries(document)
     if not keys:
@@ -68,13 +70,16 @@ def load_jwks(document: bytes) -> dict[str, IssuerKey]:
             raise ValueError(f"{where}: the kid {kid!r} appears twice")
         found[kid] = key
     if not found:
-        raise ValueError(f"no key in it verifies tokens: {'; '.join(passed_over)}")
+        raise ValueError(f"the key set has no key that can verify tokens: {'; '.join(passed_over)}")
     return found
 
 
 def published_keys(document: bytes) -> dict[str, IssuerKey]:
-    """Return the keys of an issuer's own answer that verify tokens, by kid; perhaps none. Whatever else it holds is passed over: an odd new
-    key must not keep an old one alive that is withdrawn. Raises `ValueError` if it is no key set."""
+    """Return the usable keys in a provider's JWKS response by key id. The result may be empty.
+
+    Invalid entries are skipped, so that one malformed new key cannot keep a revoked key in use.
+    Raises `ValueError` if the document is not a key set.
+    """
     found: dict[str, IssuerKey] = {}
     for position, entry in enumerate(_entries(document)):
         with suppress(_Foreign, ValueError):
@@ -92,10 +97,10 @@ def _entries(document: bytes) -> list[object]:
 
 def _issuer_key(entry: object, where: str) -> tuple[str, IssuerKey]:
     if not isinstance(entry, dict):
-        raise ValueError(f"{where}: not an object")
+        raise ValueError(f"{where}: must be a JSON object")
     kind = entry.get("kty")
     if "d" in entry or kind == "oct":
-        raise ValueError(f"{where}: is a private key; a node needs the public one only")
+        raise ValueError(f"{where}: is a private key; provide only the public key")
     algorithms = _algorithms(entry)
     kid = entry.get("kid")
     if not isinstance(kid, str) or not kid:
@@ -112,17 +117,17 @@ def _algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
     kind, curve = entry.get("kty"), entry.get("crv")
     algorithms = _ALGORITHMS_OF.get((str(kind), None if kind == "RSA" else str(curve)))
     if algorithms is None:
-        raise _Foreign(f"is of the type {kind} {curve or ''}".rstrip())
+        raise _Foreign(f"has the unsupported type {kind} {curve or ''}".rstrip())
     if entry.get("use", "sig") != "sig":
-        raise _Foreign("is not for signatures")
+        raise _Foreign("is not a signing key")
     operations = entry.get("key_ops", ["verify"])
     if not isinstance(operations, list) or "verify" not in operations:
-        raise _Foreign("has key_ops without verify")
+        raise _Foreign('does not list "verify" in key_ops')
     named = entry.get("alg")
     if named is None or (kind == "OKP" and named in algorithms):
         return algorithms
     if named not in algorithms:
-        raise _Foreign(f"is for {named}")
+        raise _Foreign(f"uses the unsupported algorithm {named}")
     return (str(named),)
 
 
@@ -130,7 +135,7 @@ def _public_key(bare: dict[str, object]) -> PublicKey:
     match bare["kty"]:
         case "EC":
             ec = ECKey.import_key(bare)  # type: ignore[arg-type]  # a document, not its TypedDict
-            _ = ec.public_key  # joserfc decodes lazily: a point off the curve shows here
+            _ = ec.public_key  # joserfc decodes lazily; this rejects an invalid curve point
             return ec
         case "OKP":
             okp = OKPKey.import_key(bare)  # type: ignore[arg-type]  # a document, not its TypedDict
@@ -140,24 +145,26 @@ def _public_key(bare: dict[str, object]) -> PublicKey:
     bits = rsa.public_key.key_size
     if not bounds.RSA_BITS_MIN <= bits <= bounds.RSA_BITS_MAX:
         raise ValueError(
-            f"an RSA key has {bounds.RSA_BITS_MIN} to {bounds.RSA_BITS_MAX} bits, not {bits}"
+            f"an RSA key must have {bounds.RSA_BITS_MIN} to {bounds.RSA_BITS_MAX} bits, not {bits}"
         )
     return rsa
 
 
 def json_object(data: bytes) -> dict[str, object]:
-    """Return a JSON object. Raises `ValueError` if it is none, or if a name appears twice."""
+    """Parse a JSON object. Raises `ValueError` if `data` is not a JSON object or has duplicate
+    keys.
+    """
     try:
         value = json.loads(data, object_pairs_hook=_distinct)
     except RecursionError:
-        raise ValueError("nested too deeply") from None
+        raise ValueError("the JSON is nested too deeply") from None
     if not isinstance(value, dict):
-        raise ValueError("not a JSON object")
+        raise ValueError("the document is not a JSON object")
     return value
 
 
 def _distinct(pairs: list[tuple[str, object]]) -> dict[str, object]:
     found = dict(pairs)
     if len(found) != len(pairs):
-        raise ValueError("a name appears twice")
+        raise ValueError("a JSON object has a duplicate key")
     return found

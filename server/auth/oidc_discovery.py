@@ -1,8 +1,9 @@
-"""Holds the keys of issuers that are asked for them: each as last found, in memory and in a file.
+"""Fetches identity providers' signing keys and caches them in memory and on disk.
 
-Decided here: when an issuer is asked. Some minutes after it has answered, sooner while it is silent, and at once if a token names a key that
-is not here, but then only once in `AGAIN_S`, whatever strangers send. A silent issuer changes nothing: its last keys count, also after a
-restart. Not here: the bounds of a call (`network.openid_client`), which keys are fit (`server.auth.jwks`).
+Keys are refreshed every few minutes, and more often while a provider is unreachable. A token with
+an unknown key id triggers an immediate refresh, at most once per `AGAIN_S` regardless of what
+clients send. While a provider is unreachable, its last known keys remain valid, even across
+restarts. Request limits are in `network.openid_client` and key validation in `server.auth.jwks`.
 """
 
 import asyncio
@@ -25,19 +26,21 @@ from tallystick.server.auth.jwks import IssuerKey, published_keys
 from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, Powers
 
 REGULARLY_S: Final = 300.0
-"""Between two looks at an issuer that answers. A key that it has withdrawn counts for so long at most."""
+"""Refresh interval for a reachable provider, and thus the longest time that a revoked key is still
+accepted.
+"""
 SILENT_S: Final = 15.0
-"""Between two looks at one that does not."""
+"""Retry interval for an unreachable provider."""
 AGAIN_S: Final = 5.0
-"""Least time between two looks because of keys that are not here."""
+"""Minimum interval between refreshes triggered by unknown key ids."""
 WAIT_S: Final = 3.0
-"""How long a request waits for such a look."""
+"""Maximum time that a request waits for a key refresh."""
 
 log = structlog.get_logger("tallystick.api")
 
 
 class FoundKeys:
-    """One issuer and its keys as last found."""
+    """The cached signing keys of one identity provider."""
 
     def __init__(
         self,
@@ -46,12 +49,16 @@ class FoundKeys:
         changed: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`kept`: the file for its keys, read now. `changed` is called whenever the keys are others than before."""
+        """Load any cached keys from the file `kept`. `changed` is called whenever the keys
+        change.
+        """
         self.entry = entry
         self.issuer = entry.client()
         self.keys: dict[str, IssuerKey] = {}
         self.silent_since_s: float | None = None
-        """When it did not answer for the first time since it last did, in seconds since 1970."""
+        """Unix time in seconds at which the current outage began, or None if the provider is
+        reachable.
+        """
         self._offer: ProviderEndpoints | None = None
         self._kept, self._changed, self._clock_s = kept, changed, clock_s
         self._document = b""
@@ -78,32 +85,38 @@ class FoundKeys:
 
     @property
     def offer(self) -> ProviderEndpoints | None:
-        """What it offers; None until it has given its keys as well, and while it is silent."""
+        """The provider's endpoints, or None until its keys have been fetched and while it is
+        unreachable.
+        """
         return self._offer if self.silent_since_s is None else None
 
     def change(self, entry: IssuerEntry) -> None:
-        """Let the list's new entry for the same address count."""
+        """Apply a new configuration for the same provider URL."""
         self.entry, self.issuer, self._offer = entry, entry.client(), None
 
     def tend(self) -> None:
-        """Begin to ask the issuer if it is time to. Never waits."""
+        """Start a background key refresh if one is due."""
         rest_s = REGULARLY_S if self.silent_since_s is None else SILENT_S
         if self._clock_s() - self._looked_s >= rest_s:
             self._begin()
 
     def missed(self) -> None:
-        """Begin to ask the issuer because a token names a key that is not here, unless that was done just now. Never waits."""
+        """Start a background refresh for an unknown key id, unless the keys were refreshed very
+        recently.
+        """
         if self._clock_s() - self._looked_s >= AGAIN_S:
             self._begin()
 
     async def look_again(self) -> None:
-        """As `missed`, and wait for the answer for a while. Whoever comes meanwhile waits for the same one."""
+        """Refresh the keys for an unknown key id and wait up to `WAIT_S` for the result. Concurrent
+        callers share one refresh.
+        """
         self.missed()
         if self._looking is not None:
             await asyncio.wait([self._looking], timeout=WAIT_S)
 
     def close(self) -> None:
-        """Ask no more."""
+        """Cancel any refresh in progress."""
         if self._looking is not None:
             self._looking.cancel()
 
@@ -131,7 +144,7 @@ class FoundKeys:
                     issuer=self.name,
                     why=str(error),
                     keys=len(self.keys),
-                    effect="tokens under the keys that are known work until they expire",
+                    effect="tokens signed with cached keys remain valid until they expire",
                 )
             return
         if self.silent_since_s is not None:
@@ -146,27 +159,35 @@ class FoundKeys:
             await asyncio.to_thread(self._keep)
 
     def _compare_clocks(self) -> None:
-        """Say once that tokens may look expired, or not valid yet, because one of the two clocks is off."""
+        """Log a warning once if the provider's clock differs enough from ours to affect token
+        validity.
+        """
         is_off = abs(self.issuer.clock_ahead_s) > NOT_BEFORE_SKEW_S
         if is_off and not self._clock_is_off:
             log.warning(
                 "issuer's clock differs",
                 issuer=self.name,
                 ahead_s=round(self.issuer.clock_ahead_s),
-                effect="its tokens may count as expired, or as not valid yet",
+                effect="its tokens may be rejected as expired or not yet valid",
             )
         self._clock_is_off = is_off
 
     def _take(self, document: bytes, keys: dict[str, IssuerKey]) -> None:
         if not keys:
-            log.error("issuer has no key for tokens", issuer=self.name, effect="none of them works")
+            log.error(
+                "issuer has no key for tokens",
+                issuer=self.name,
+                effect="all of its tokens are rejected",
+            )
         elif set(keys) != set(self.keys):
             log.warning("issuer's keys found", issuer=self.name, kids=sorted(keys))
         self._document, self.keys = document, keys
         self._changed()
 
     def _read_kept(self) -> None:
-        """Take the keys that an earlier process found. A file that is missing, damaged or another issuer's is none."""
+        """Load the keys cached by an earlier process. Ignore a file that is missing, corrupt or
+        from another provider.
+        """
         with suppress(OSError, ValueError, TypeError, AttributeError):
             found = json.loads(self._kept.read_bytes())
             if found["issuer"] == self.entry.url:
@@ -183,34 +204,36 @@ class FoundKeys:
                 "issuer's keys not kept",
                 file=str(self._kept),
                 error=error.strerror,
-                effect="a restart while the issuer is silent would know none of its keys",
+                effect="after a restart, its tokens will be rejected until the provider is reachable",
             )
 
 
 class Issuers:
-    """The issuers of the list, by their address. `by_address` always holds those that count now."""
+    """The key caches of all configured identity providers. `by_address` maps each current
+    provider's URL to its cache.
+    """
 
     def __init__(
         self, kept: Path, changed: Callable[[], None], registry: CollectorRegistry
     ) -> None:
-        """`kept`: the folder for the keys that are found."""
+        """Create an empty set of providers whose keys are cached in the folder `kept`."""
         self.by_address: dict[str, FoundKeys] = {}
         self._kept, self._changed = kept, changed
         self._silent = Gauge(
             "tallystick_issuer_silent_seconds",
-            "For how long a token issuer has not answered; 0 while it does.",
+            "Seconds for which an identity provider has been unreachable; 0 while it is reachable.",
             ["issuer"],
             registry=registry,
         )
         self._known = Gauge(
             "tallystick_issuer_keys",
-            "Keys of a token issuer that are known.",
+            "Number of cached signing keys of an identity provider.",
             ["issuer"],
             registry=registry,
         )
 
     def take(self, entries: Iterable[IssuerEntry]) -> None:
-        """Let these count from now on. What is known of one that was there before stays."""
+        """Replace the configured providers, keeping the cached keys of those that remain."""
         before = dict(self.by_address)
         self.by_address.clear()
         for entry in entries:
@@ -229,19 +252,21 @@ class Issuers:
         self.measure()
 
     def tend(self) -> None:
-        """Begin to ask those whose time has come. Never waits; call it every few seconds."""
+        """Start any key refreshes that are due, without waiting for them. Call this every few
+        seconds.
+        """
         for found in self.by_address.values():
             found.tend()
         self.measure()
 
     def measure(self) -> None:
-        """Set the metrics."""
+        """Update the provider metrics."""
         for found in self.by_address.values():
             since_s = found.silent_since_s
             self._silent.labels(found.name).set(0 if since_s is None else time.time() - since_s)
             self._known.labels(found.name).set(len(found.keys))
 
     def close(self) -> None:
-        """Ask nobody any more."""
+        """Cancel all key refreshes in progress."""
         for found in self.by_address.values():
             found.close()

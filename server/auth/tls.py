@@ -1,7 +1,8 @@
-"""Makes the TLS 1.3 context of the HTTP API: the node's own key; client certificates are possible but not required.
+"""Creates the TLS 1.3 context of the HTTP API, with optional client certificates.
 
-A client certificate is trusted only if it is itself on the list of principals (chains of issuers are not followed),
-so if a key is lost, removing one entry is enough. Dates are not checked: identity is a key.
+A client certificate is trusted only if it is itself in the list of principals. Chains are not
+followed, so removing one entry revokes a compromised key. Validity dates are not checked, because
+the key is the identity.
 """
 
 import ssl
@@ -14,8 +15,9 @@ from tallystick.network.transport.tls import NO_CHECK_TIME
 def server_context(
     certificate: Path, key: Path, client_certificates_pem: Iterable[str]
 ) -> ssl.SSLContext:
-    """Return a context for TLS 1.3 only. An unlisted client certificate fails the handshake; a client without one
-    may send a token."""
+    """Return a TLS 1.3 server context. An unlisted client certificate fails the handshake, and a
+    client without a certificate can authenticate with a token.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # a removed principal must not resume a session
@@ -26,8 +28,11 @@ def server_context(
 
 
 def list_clients(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
-    """Admit clients with these certificates, too, even while the context is in use. Certificates are never removed:
-    a client that is no longer a principal completes the handshake, but `server.http.access_control` refuses it."""
+    """Add trusted client certificates to a TLS context, which may already be in use.
+
+    Certificates cannot be removed. A removed principal still completes the handshake, and
+    `server.http.access_control` then rejects its requests.
+    """
     listed = "\n".join(certificates_pem)
     if listed:
         context.verify_mode = ssl.CERT_OPTIONAL

@@ -1,9 +1,13 @@
-"""Verifies bearer tokens: signed JWTs (RFC 7519, 7515) from issuers whose public keys we have.
+"""Verifies bearer tokens, which are JWTs (RFC 7519, RFC 7515) signed by a trusted identity
+provider.
 
-Decided here: alphabet and padding are checked before anything is decoded; `exp` and `aud` are required; an issuer that was found by its
-address is held to its own keys and to what it may give; a token that is bound to a client certificate (RFC 8705) is good only beside it.
-Anything else in a token's header is ignored. Not here: what a scope permits (`routes`, `server.http.access_control`), which keys are fit (`server.auth.jwks`). A bad
-token is refused with UNAUTHENTICATED and a sentence, which never quotes the token.
+The alphabet and padding are checked before decoding, and `exp` and `aud` are required. A token from
+a discovered provider is verified against that provider's keys and limited to what it may grant. A
+certificate-bound token (RFC 8705) is valid only with that certificate. Unknown header fields are
+ignored.
+
+An invalid token is refused with UNAUTHENTICATED and a message that never quotes the token. Scopes
+are enforced by `server.http.access_control`, and keys are validated by `server.auth.jwks`.
 """
 
 import math
@@ -27,13 +31,13 @@ from tallystick.server import bounds
 from tallystick.server.auth.jwks import IssuerKey, json_object
 
 NOT_BEFORE_SKEW_S = 30
-"""Seconds by which an issuer's clock may run ahead of ours."""
+"""Maximum seconds by which an identity provider's clock may be ahead of ours."""
 
 EXPIRED_LONG_S = 60
-"""Seconds after which a token was not just a little late."""
+"""Seconds after expiry from which the error message states how long ago the token expired."""
 
 SCOPE_CLAIMS = ("scope",)
-"""Where tokens name their scopes (RFC 8693, 4.2), unless the list of issuers names other claims."""
+"""The default claim that contains the scopes (RFC 8693, section 4.2)."""
 
 _ACCOUNT = re.compile(r"(0x)?[0-9a-fA-F]{40}")
 _DIGITS = re.compile(r"0|[1-9][0-9]{0,9}")
@@ -42,22 +46,23 @@ _TOKEN = re.compile(r"[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+")
 
 
 class Scope(StrEnum):
-    """What a principal may do."""
+    """A permission that a token or client certificate can grant."""
 
     SUBMIT = "submit"
     READ_OWN = "read:own"
     READ_ALL = "read:all"
     READ_ACCOUNTS = "read:accounts"
-    """Read only the accounts that the token names. It is a separate scope because a node of an
-    earlier release ignores the list of accounts, and would show the whole bank for `read:own`."""
+    """Read only the accounts listed in the token. This is a separate scope because older nodes
+    ignore the account list and would expose the whole bank under `read:own`.
+    """
     READ_METRICS = "read:metrics"
-    """Read `/metrics` and nothing else: for Prometheus, whose machine need not know who pays whom."""
+    """Read only `/metrics`, so that Prometheus needs no access to payment data."""
     OPERATE = "operate"
-    """Operate this node: hand leadership over, make a backup."""
+    """Operate this node: transfer leadership and create backups."""
     GATEWAY = "gateway"
     """Send messages to the bank's ISO 20022 gateway, which pays with the bank's own key."""
     COMPLIANCE = "compliance"
-    """Record fraud dispositions on the alerts that the token's read scope shows."""
+    """Record dispositions for the fraud alerts that the token can read."""
 
 
 BANK_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.GATEWAY, Scope.COMPLIANCE})
@@ -66,44 +71,48 @@ BANK_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.GATEWAY, Sco
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """The sender of a request. `participant` is None if the principal does not belong to one bank."""
+    """An authenticated client. `participant` is None if it does not belong to a single bank."""
 
     name: str
     scopes: frozenset[Scope]
     participant: ParticipantId | None
     accounts: frozenset[AccountId] = frozenset()
-    """The accounts that `READ_ACCOUNTS` permits to read."""
+    """The accounts that can be read under `READ_ACCOUNTS`."""
     expires_s: float = field(default=math.inf, compare=False)
-    """When the token expires, in seconds since 1970; certificates do not expire."""
+    """Unix time in seconds at which the token expires. Infinite for client certificates."""
     certificate_hash: bytes = field(default=b"", compare=False)
-    """SHA-256 of the client certificate that the token is bound to; empty: it is bound to none."""
+    """SHA-256 of the client certificate that the token is bound to, or empty for an unbound
+    token.
+    """
     issuer: str = field(default="", compare=False)
-    """The address of the token's issuer, if it was found by it."""
+    """The identity provider's URL, or empty if its keys come from a JWKS file."""
     powers: str = field(default="", compare=False)
-    """What that issuer might give at that time, as `Powers.text`."""
+    """The provider's permissions when the token was verified, as `Powers.text`."""
 
     @property
     def is_customer(self) -> bool:
-        """Whether it sees no more than the accounts that its token names."""
+        """Whether the principal can read only the accounts listed in its token."""
         return bool(self.accounts) and Scope.READ_OWN not in self.scopes
 
 
 @dataclass(frozen=True, slots=True)
 class Powers:
-    """What an issuer may give with its tokens. Scopes that are not among these permit nothing."""
+    """The permissions that an identity provider may grant. Any other scope in its tokens is
+    ignored.
+    """
 
     scopes: frozenset[Scope]
     participant: ParticipantId | None
-    """The one bank that its tokens speak for; None: any."""
+    """The only bank that the provider may issue tokens for, or None for any bank."""
 
     @property
     def text(self) -> str:
-        """The same for the same powers."""
+        """A canonical string for comparing permissions."""
         return f"{self.participant} {' '.join(sorted(self.scopes))}"
 
 
 class KnownIssuer(Protocol):
-    """An issuer that was found by its address, as it is known now."""
+    """The current keys and settings of a discovered identity provider."""
 
     @property
     def name(self) -> str: ...
@@ -113,51 +122,56 @@ class KnownIssuer(Protocol):
     def keys(self) -> Mapping[str, IssuerKey]: ...
     @property
     def audience(self) -> str:
-        """What its tokens have as `aud`; empty: the network's number."""
+        """The expected `aud` claim. Empty means the network's chain id."""
         ...
 
     @property
     def scope_claims(self) -> tuple[str, ...]: ...
     def missed(self) -> None:
-        """Called when a token names a key that is not among them."""
+        """Report that a token has an unknown key id."""
 
 
 class UnknownKey(Refused):
-    """Raised if none of the issuer's keys that we know is the token's. It may have a new one; `issuer` is its address, empty for
-    keys from a file."""
+    """Raised when a token is signed with an unknown key, which may mean that the provider has
+    rotated its keys.
+
+    `issuer` is the provider's URL, or empty if the keys come from a file.
+    """
 
     issuer: str = ""
 
 
 def verified_payload(token: str, keys: Mapping[str, IssuerKey]) -> bytes:
-    """Return the payload of a compact JWS that one of `keys` signed. Raises `Refused(UNAUTHENTICATED)` if none did."""
+    """Verify a compact JWS against `keys` and return its payload. Raises `Refused(UNAUTHENTICATED)`
+    if it is invalid.
+    """
     if len(token) > bounds.TOKEN_BYTES_MAX:
         raise _refused(f"The token is longer than {bounds.TOKEN_BYTES_MAX} bytes.")
     if not _TOKEN.fullmatch(token):
         raise _refused(
-            "This is not a token: it has three parts with dots between them, and often begins with eyJ. Copy the whole text that you were given."
+            "This is not a token. A token has three parts separated by dots and usually "
+            "starts with eyJ. Check that you copied all of it."
         )
     parts = token.split(".")
     if not all(_is_canonical(part) for part in parts):
-        raise _refused(
-            "The token was changed or cut off on its way: copy the whole text that you were given."
-        )
+        raise _refused("The token is corrupted or truncated. Check that you copied all of it.")
     issuer, algorithm = _key_for(_claims_of(_bytes_of(parts[0])), keys)
     if not _signed(token.rpartition(".")[0].encode(), _bytes_of(parts[2]), issuer, algorithm):
         raise _refused(
-            "The token was changed, or is not by this network's token issuer: ask for a new one."
+            "The token's signature is invalid: it was modified or was not issued by this "
+            "network's identity provider. Request a new token."
         )
     return _bytes_of(parts[1])
 
 
 def claims_in(token: str, keys: Mapping[str, IssuerKey]) -> dict[str, object]:
-    """Return the claims of a token that one of `keys` signed. Nothing in them is checked."""
+    """Verify a token's signature against `keys` and return its claims, without validating them."""
     return _claims_of(verified_payload(token, keys))
 
 
 def _signed(message: bytes, signature: bytes, issuer: IssuerKey, algorithm: str) -> bool:
-    # The header has been checked already. The library gets only the signature, because it would refuse fields that it does
-    # not know.
+    # The header is already validated. The library only verifies the signature, because it would
+    # reject unknown header fields.
     name = "Ed25519" if algorithm == "EdDSA" else algorithm
     try:
         return JWSRegistry.algorithms[name].verify(message, signature, issuer.key)
@@ -166,27 +180,30 @@ def _signed(message: bytes, signature: bytes, issuer: IssuerKey, algorithm: str)
 
 
 def _key_for(header: Mapping[str, object], keys: Mapping[str, IssuerKey]) -> tuple[IssuerKey, str]:
-    """Return the issuer's key that the header names, and the algorithm. Unknown fields are ignored (RFC 7515,
-    section 4), unless `crit` says that they must be understood; a key inside the token is such a field."""
+    """Return the key and algorithm that a JWT header specifies.
+
+    Unknown header fields, including embedded keys, are ignored (RFC 7515, section 4). A header with
+    `crit` is refused.
+    """
     if "crit" in header:
-        raise _refused("The token's header has 'crit': its extensions are not understood here.")
+        raise _refused(
+            "The token's header contains 'crit', but this server supports no header extensions."
+        )
     kid = header.get("kid")
     if kid is None and len(keys) == 1:
         (issuer,) = keys.values()
     elif isinstance(kid, str) and kid in keys:
         issuer = keys[kid]
     else:
-        raise UnknownKey(
-            RejectReason.UNAUTHENTICATED, "The token's key is not one of the issuer's."
-        )
+        raise UnknownKey(RejectReason.UNAUTHENTICATED, "The token is signed with an unknown key.")
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in issuer.algorithms:
-        raise _refused(f"The token's alg is not {issuer.algorithms[0]}, which its key is for.")
+        raise _refused(f"The token's alg must be {issuer.algorithms[0]} to match its key.")
     return issuer, algorithm
 
 
 class Tokens:
-    """Verifies tokens and remembers the good ones, by their bytes, until they expire."""
+    """Verifies bearer tokens and caches the valid ones until they expire."""
 
     def __init__(
         self,
@@ -196,7 +213,9 @@ class Tokens:
         cache_max: int = bounds.TOKEN_CACHE_MAX,
         issuers: Mapping[str, KnownIssuer] = MappingProxyType({}),
     ) -> None:
-        """`keys`: from the file. `issuers`: those found by their address, which is their tokens' `iss`."""
+        """Create a verifier. `keys` come from the JWKS file, and `issuers` maps each discovered
+        provider's URL (its `iss` claim) to its state.
+        """
         self._keys = keys
         self._issuers = issuers
         self._audience = audience
@@ -206,12 +225,14 @@ class Tokens:
 
     @property
     def remembered(self) -> int:
-        """Number of verified tokens in memory."""
+        """The number of cached tokens."""
         return len(self._good)
 
     def knows(self, kid: str, issuer: str = "", powers: str = "") -> bool:
-        """Return whether there is a key with this kid now; "" means the only key. `issuer`: the address of one that was found by it, which must
-        have the same `powers` as then."""
+        """Return whether the key `kid` is still trusted. An empty `kid` refers to the only key.
+
+        If `issuer` is a provider's URL, that provider's permissions must also still equal `powers`.
+        """
         known = self._issuers.get(issuer)
         if issuer and (known is None or known.powers.text != powers):
             return False
@@ -219,17 +240,20 @@ class Tokens:
         return kid in keys or (not kid and len(keys) == 1)
 
     def replace_keys(self, keys: dict[str, IssuerKey]) -> None:
-        """Accept only these keys from the file from now on, also for tokens that were verified before."""
+        """Replace the keys from the JWKS file and clear the token cache."""
         self._keys = keys
         self.forget()
 
     def forget(self) -> None:
-        """Verify every token anew: an issuer's keys have changed."""
+        """Clear the token cache, so that every token is verified against the current keys."""
         self._good.clear()
 
     def principal(self, token: str, certificate: bytes | None = None) -> Principal:
-        """Return the token's principal. `certificate`: what the client presented beside it, in DER. Raises `Refused(UNAUTHENTICATED)` if the
-        token is not valid, or is bound to another certificate."""
+        """Verify a token and return its principal.
+
+        `certificate` is the DER client certificate of the connection, if any. Raises
+        `Refused(UNAUTHENTICATED)` if the token is invalid or bound to another certificate.
+        """
         now_s = self._now_ms() / 1000
         known = self._good.get(token)
         if known is None:
@@ -242,7 +266,8 @@ class Tokens:
         bound_to = known.certificate_hash
         if bound_to and (certificate is None or sha256(certificate).digest() != bound_to):
             raise _refused(
-                "The token is bound to a client certificate: present that one on the same connection."
+                "The token is bound to a client certificate. Present that certificate when "
+                "you connect."
             )
         return known
 
@@ -272,24 +297,26 @@ class Tokens:
             raise
         expires_s, not_before_s = claims.get("exp"), claims.get("nbf", 0)
         if not _is_time(expires_s):
-            raise _refused("The token has no exp, a number of seconds.")
+            raise _refused("The token has no valid exp claim.")
         if now_s >= expires_s:
             raise _refused(_expired(now_s - expires_s))
         if not _is_time(not_before_s) or now_s < not_before_s - NOT_BEFORE_SKEW_S:
-            raise _refused("The token is not valid yet by this server's clock.")
+            raise _refused("The token is not valid yet according to this server's clock.")
         audience = claims.get("aud")
         wanted = self._audience if issuer is None else issuer.audience or self._audience
         if wanted not in (audience if isinstance(audience, list) else [audience]):
             raise _refused(
-                f"The token is for another audience than this network: its issuer must write {wanted} into aud "
-                "(Keycloak does so by an audience mapper)."
+                "The token is for another audience. The identity provider must include "
+                f"{wanted} in the aud claim (in Keycloak, add an audience mapper)."
             )
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
         principal = _principal_of(claims, expires_s, scope_claims)
         return principal if issuer is None else _within(principal, issuer, address)
 
     def _issuer_of(self, token: str) -> tuple[str, KnownIssuer | None]:
-        """Return the issuer whose address the token names, before anything of the token is believed. Its keys then decide."""
+        """Return the identity provider named in a token's unverified `iss` claim, whose keys must
+        then verify the token.
+        """
         parts = token.split(".")
         if not self._issuers or len(token) > bounds.TOKEN_BYTES_MAX or not _TOKEN.fullmatch(token):
             return "", None
@@ -306,12 +333,16 @@ def _name_of(subject: str, issuer: KnownIssuer | None) -> str:
 
 
 def _within(principal: Principal, issuer: KnownIssuer, address: str) -> Principal:
-    """Return the principal with no more than its issuer may give. A token for single accounts whose issuer may not give these reads nothing:
-    without them it would open the whole bank."""
+    """Restrict a principal to the permissions that its identity provider may grant.
+
+    If the token lists accounts but the provider may not grant `read:accounts`, all read scopes are
+    removed. Otherwise the token would expose the whole bank.
+    """
     bank = issuer.powers.participant
     if bank is not None and principal.participant not in (None, bank):
         raise _refused(
-            f"The token speaks for participant {principal.participant}, and its issuer may speak for {bank} alone."
+            f"The token is for participant {principal.participant}, but its identity provider "
+            f"may issue tokens only for participant {bank}."
         )
     scopes = principal.scopes & issuer.powers.scopes
     if principal.accounts and Scope.READ_ACCOUNTS not in scopes:
@@ -327,10 +358,12 @@ def _within(principal: Principal, issuer: KnownIssuer, address: str) -> Principa
 
 
 def _expired(ago_s: float) -> str:
-    """The sentence for a token that has expired. One that came late may have met a clock that is off."""
+    """Return the error message for an expired token. For a long-expired token it includes the age,
+    to help diagnose clock skew.
+    """
     if ago_s < EXPIRED_LONG_S:
         return "The token has expired."
-    return f"The token has expired, {ago_s:.0f} seconds ago by this server's clock."
+    return f"The token has expired ({ago_s:.0f} seconds ago, according to this server's clock)."
 
 
 def _principal_of(
@@ -338,12 +371,12 @@ def _principal_of(
 ) -> Principal:
     subject, participant = claims.get("sub"), claims.get("participant")
     if not isinstance(subject, str) or not 1 <= len(subject) <= 128:
-        raise _refused("The token has no sub of 1 to 128 characters.")
+        raise _refused("The token's sub claim must be a string of 1 to 128 characters.")
     scopes = _scopes_in(claims, scope_claims)
     if isinstance(participant, str) and _DIGITS.fullmatch(participant):
-        participant = int(participant)  # as Keycloak sends a user's attribute, unless told its type
+        participant = int(participant)  # Keycloak sends attributes as strings by default
     if participant is not None and not (_is_count(participant) and participant < 2**32):
-        raise _refused("The token's participant is not a number below 2**32.")
+        raise _refused("The token's participant claim must be a non-negative integer below 2**32.")
     named = claims.get("accounts")
     try:
         accounts = accounts_of([named] if isinstance(named, str) else named, scopes)
@@ -355,7 +388,9 @@ def _principal_of(
 
 
 def _scopes_in(claims: Mapping[str, object], names: tuple[str, ...]) -> frozenset[Scope]:
-    """Return the scopes in the first of these claims that there is: one text, or a list where the issuer names other claims than `scope`."""
+    """Return the scopes from the first of the claims `names` that is present. The claim is a
+    space-separated string; claims other than `scope` may also be lists.
+    """
     name = next((each for each in names if each in claims), None)
     if name is None:
         return frozenset()
@@ -363,25 +398,31 @@ def _scopes_in(claims: Mapping[str, object], names: tuple[str, ...]) -> frozense
     if isinstance(said, list) and name not in SCOPE_CLAIMS:
         return known_scopes(said)
     if not isinstance(said, str):
-        raise _refused(f"The token's {name} is not a string.")
+        raise _refused(f"The token's {name} claim must be a string.")
     return known_scopes(said.split())
 
 
 def _certificate_hash(confirmation: object) -> bytes:
-    """Return the hash in `cnf` (RFC 8705, 3.1). A token bound in any other way is refused: whoever holds it could not be checked."""
+    """Return the certificate hash in a `cnf` claim (RFC 8705, section 3.1). Other confirmation
+    methods are refused, because they cannot be verified.
+    """
     if confirmation is None:
         return b""
     named = confirmation.get("x5t#S256") if isinstance(confirmation, dict) else None
     if not isinstance(named, str) or not _HASH.fullmatch(named) or not _is_canonical(named):
         raise _refused(
-            "The token is bound to something else than a client certificate's hash (x5t#S256)."
+            "The token's cnf claim is not supported. A token can be bound only to a client "
+            "certificate hash (x5t#S256)."
         )
     return _bytes_of(named)
 
 
 def accounts_of(named: object, scopes: frozenset[Scope]) -> frozenset[AccountId]:
-    """Return the accounts to which a principal with `READ_ACCOUNTS` is bound; none for other scopes. Raises
-    `ValueError`, whose text completes a sentence about the token or principal."""
+    """Parse the account list of a principal with `READ_ACCOUNTS`, or return an empty set if it
+    lacks that scope.
+
+    Raises `ValueError` with a message that the caller prefixes with a subject, such as "The token".
+    """
     if Scope.READ_ACCOUNTS not in scopes:
         return frozenset()
     most = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
@@ -391,19 +432,21 @@ def accounts_of(named: object, scopes: frozenset[Scope]) -> frozenset[AccountId]
         or not all(isinstance(each, str) and _ACCOUNT.fullmatch(each) for each in named)
     ):
         raise ValueError(
-            f"has the scope read:accounts, but no list `accounts` of 1 to {most} accounts with 40 hex digits each"
+            f"has the scope read:accounts, so `accounts` must list 1 to {most} accounts of 40 "
+            "hex digits each"
         )
     return frozenset(AccountId(bytes.fromhex(each.removeprefix("0x"))) for each in named)
 
 
 def known_scopes(names: Iterable[object]) -> frozenset[Scope]:
-    """Return the known scopes among `names`; others permit nothing (RFC 6749, 3.3)."""
+    """Return the recognized scopes in `names`, ignoring all others (RFC 6749, section 3.3)."""
     return frozenset(scope for scope in Scope if scope.value in names)
 
 
 def _is_canonical(part: str) -> bool:
-    """Return True if `part` is the canonical unpadded base64url form of its bytes: right length, no stray trailing
-    bits."""
+    """Return whether `part` is canonical unpadded base64url, with a valid length and no stray
+    trailing bits.
+    """
     if len(part) % 4 == 1:
         return False
     return urlsafe_b64encode(_bytes_of(part)).rstrip(b"=").decode() == part
@@ -417,7 +460,7 @@ def _claims_of(data: bytes) -> dict[str, object]:
     try:
         return json_object(data)
     except ValueError:
-        raise _refused("The token's header or claims are not one JSON object.") from None
+        raise _refused("The token's header and claims must each be a valid JSON object.") from None
 
 
 def _is_count(value: object) -> TypeGuard[int]:
@@ -425,7 +468,9 @@ def _is_count(value: object) -> TypeGuard[int]:
 
 
 def _is_time(value: object) -> TypeGuard[float]:
-    """Return whether it is a NumericDate (RFC 7519, section 2): seconds since 1970, perhaps with a fraction."""
+    """Return whether `value` is a NumericDate (RFC 7519, section 2): Unix time in seconds, possibly
+    fractional.
+    """
     return _is_count(value) or (isinstance(value, float) and math.isfinite(value) and value >= 0)
 
 

@@ -1,8 +1,9 @@
-"""Finds out who sends a request, and whether they may: by a bearer token, or by a client certificate whose key is
-listed. Default: no.
+"""Authenticates requests by bearer token or listed client certificate, and checks their scopes.
+Access is denied by default.
 
-If a token is sent, it alone decides, even beside a good certificate: a bad token is an error, not a fallback. Not
-here: which account belongs to whom (`ledger_reads`; for submissions the core itself refuses).
+If a request has a token, only the token is used: an invalid token is an error even with a valid
+certificate. Account ownership is checked by the read handlers and, for submissions, by the node's
+core.
 """
 
 import tomllib
@@ -33,12 +34,14 @@ from tallystick.server.http.route import Route
 
 _LOOPBACK = frozenset({"127.0.0.1", "::1"})
 LOCAL_METRICS = Principal("loopback", frozenset({Scope.READ_ALL}), None)
-"""The principal of metrics requests on loopback, if the configuration opens them."""
+"""The principal for unauthenticated metrics requests on loopback, if the configuration allows
+them.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class CertifiedPrincipal:
-    """A principal known by the key of a client certificate."""
+    """A principal identified by the public key of its client certificate."""
 
     principal: Principal
     key_hash: bytes
@@ -46,15 +49,21 @@ class CertifiedPrincipal:
 
 
 def load_principals(path: Path) -> tuple[CertifiedPrincipal, ...]:
-    """Read the list of client certificates, `[[principal]] name, certificate (file beside it), key_hash, scopes,
-    participant?, accounts?`, and return its principals. Raises `ValueError`, which says what is wrong."""
+    """Load the principals that authenticate with client certificates from a TOML file.
+
+    Each `[[principal]]` table has `name`, `certificate` (a path relative to the file), `key_hash`
+    and `scopes`, and optionally `participant` and `accounts`. Raises `ValueError` if the file is
+    invalid.
+    """
     try:
-        document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))  # some editors add a mark
+        document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))  # some editors add a BOM
     except ValueError as error:
-        raise ValueError(f"{path}: is not TOML: {error}") from None
+        raise ValueError(f"{path}: is not valid TOML: {error}") from None
     entries = document.get("principal", [])
     if not isinstance(entries, list) or len(entries) > bounds.PRINCIPALS_MAX:
-        raise ValueError(f"{path}: wants at most {bounds.PRINCIPALS_MAX} [[principal]] tables")
+        raise ValueError(
+            f"{path}: must contain at most {bounds.PRINCIPALS_MAX} [[principal]] tables"
+        )
     found = [
         _certified(entry, path.parent, f"{path}: principal {n}") for n, entry in enumerate(entries)
     ]
@@ -75,15 +84,19 @@ def _certified(entry: Mapping[str, object], folder: Path, where: str) -> Certifi
         raise ValueError(f"{where}: unknown field {min(unknown)}")
     name, scopes, participant = entry.get("name"), entry.get("scopes"), entry.get("participant")
     if not isinstance(name, str) or not name:
-        raise ValueError(f"{where}: has no name")
+        raise ValueError(f"{where}: name is missing")
     if not isinstance(scopes, list) or len(known_scopes(scopes)) != len(scopes):
-        raise ValueError(f"{where}: scopes must be of {[scope.value for scope in Scope]}")
+        raise ValueError(
+            f"{where}: scopes must be a list of values from {[scope.value for scope in Scope]}"
+        )
     if participant is not None and not isinstance(participant, int):
         raise ValueError(f"{where}: participant must be a number")
     pem = (folder / str(entry.get("certificate"))).read_text()
     actual = spki_hash(pem.encode())
     if str(entry.get("key_hash")).lower().removeprefix("0x") != actual.hex():
-        raise ValueError(f"{where}: key_hash is not that of its certificate, {actual.hex()}")
+        raise ValueError(
+            f"{where}: key_hash does not match the certificate, whose key hash is {actual.hex()}"
+        )
     bank = None if participant is None else ParticipantId(participant)
     try:
         accounts = accounts_of(entry.get("accounts"), known_scopes(scopes))
@@ -94,7 +107,7 @@ def _certified(entry: Mapping[str, object], folder: Path, where: str) -> Certifi
 
 
 class Gate:
-    """Finds the principal of a request, and checks that they may use the route."""
+    """Authenticates a request and checks that its principal may use the route."""
 
     def __init__(
         self,
@@ -103,8 +116,10 @@ class Gate:
         metrics_open_on_loopback: bool = False,
         issuers: Mapping[str, FoundKeys] = MappingProxyType({}),
     ) -> None:
-        """`certified` holds principals by the hash of their certificate's key; one that is removed from it later is
-        no longer admitted. `issuers`: whom to ask for a key that is not known, by address."""
+        """Create the gate. `certified` maps certificate key hashes to principals, and later changes
+        to it take effect immediately. `issuers` maps provider URLs to the key caches to refresh for
+        an unknown key id.
+        """
         self._issuers = issuers
         self._tokens = tokens
         self._certified = certified
@@ -125,7 +140,9 @@ class Gate:
         return claimed == (principal.issuer, principal.name)
 
     async def admitted(self, request: web.Request, route: Route) -> Principal | None:
-        """As `admit`, but an issuer is asked for its keys first if the token names one that is not known here."""
+        """Authorize a request like `admit`, but refresh the identity provider's keys if the token
+        has an unknown key id.
+        """
         try:
             return self.admit(request, route)
         except UnknownKey as unknown:
@@ -136,8 +153,9 @@ class Gate:
         return self.admit(request, route)
 
     def admit(self, request: web.Request, route: Route) -> Principal | None:
-        """Return the request's principal, or None on an open route. Raises `Refused` with UNAUTHENTICATED or
-        FORBIDDEN."""
+        """Authorize a request and return its principal, or None for a public route. Raises
+        `Refused` with UNAUTHENTICATED or FORBIDDEN.
+        """
         if route.scopes is None:
             return None
         if route.name == "metrics" and self._metrics_open and request.remote in _LOOPBACK:
@@ -145,7 +163,7 @@ class Gate:
         principal = self._grant(self._principal(request))
         if not route.permits(principal.scopes):
             wanted = " or ".join(sorted(scope.value for scope in route.scopes))
-            raise Refused(RejectReason.FORBIDDEN, f"This needs the scope {wanted}.")
+            raise Refused(RejectReason.FORBIDDEN, f"This request requires the scope {wanted}.")
         return principal
 
     def _principal(self, request: web.Request) -> Principal:
@@ -157,13 +175,19 @@ class Gate:
         if headers:
             kind, _, token = headers[0].partition(" ")
             if kind.lower() != "bearer" or self._tokens is None:
-                raise Refused(RejectReason.UNAUTHENTICATED, "Only bearer tokens are taken here.")
+                raise Refused(
+                    RejectReason.UNAUTHENTICATED,
+                    "The Authorization header must contain a bearer token, and the server must be "
+                    "configured to accept tokens.",
+                )
             return self._tokens.principal(token.strip(), _peer_certificate(request))
         der = _peer_certificate(request)
         principal = None if der is None else self._certified.get(self._key_hash(der))
         if principal is None:
             raise Refused(
-                RejectReason.UNAUTHENTICATED, "Send a bearer token or a listed client certificate."
+                RejectReason.UNAUTHENTICATED,
+                "Authentication is required. Send a bearer token or a registered client "
+                "certificate.",
             )
         return principal
 
@@ -177,7 +201,7 @@ class Gate:
 
 
 def _peer_certificate(request: web.Request) -> bytes | None:
-    """Return the client certificate that the TLS layer verified, in DER; None if the client sent none."""
+    """Return the verified DER client certificate, or None if the client sent none."""
     if request.transport is None:
         return None
     connection = request.transport.get_extra_info("ssl_object")

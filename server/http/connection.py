@@ -1,10 +1,9 @@
-"""One client's connection: knows who uses it and whether a request is under way, and answers requests that do not
-parse.
+"""Tracks each client connection's principal and activity, and responds to malformed requests.
 
-Decided here: which connection is closed when all places are taken. First one whose client has not identified itself,
-then an idle one of the principal with the most connections. So one client's unused connections shut nobody out, and
-while there is room a client may have as many as it likes. Not here: how many requests a principal may have under way
-(`server.ratelimit.quotas`); that bound makes sure that most of many connections are idle.
+At the connection limit, an unauthenticated connection is closed first, then an idle connection of
+the principal with the most connections. One client's idle connections therefore cannot lock others
+out, and below the limit a client may open any number. `server.ratelimit.quotas` limits each
+principal's concurrent requests, which ensures that most connections of such a client are idle.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ from tallystick.server.http.error_responses import (
 
 
 class Connection(web.RequestHandler):
-    """aiohttp's protocol for one connection, with the facts that `to_give_up` needs."""
+    """An aiohttp connection handler that records the state that `to_give_up` needs."""
 
     def __init__(
         self,
@@ -38,25 +37,28 @@ class Connection(web.RequestHandler):
         voice: Voice = NODE,
         **settings: Any,
     ) -> None:
-        """`answered` is called with the status of each answer that no route gave; `voice` has the sentences for such
-        answers."""
+        """Create the handler. `answered` is called with the status of each response that did not
+        come from a route, and `voice` provides the messages for those responses.
+        """
         super().__init__(server, loop=asyncio.get_running_loop(), **settings)
         self._answered = answered
         self._voice = voice
         self.principal: str | None = None
-        """Name of the principal that uses the connection; None before one has identified itself."""
+        """Name of the connection's principal, or None before authentication."""
         self.under_way = False
-        """True from the arrival of a request's head until its answer is written."""
+        """True from the arrival of the request headers until the response is written."""
         self.used_s = time.monotonic()
 
     def begin(self) -> None:
-        """Note that a request has begun."""
+        """Mark the connection as busy with a request."""
         self.under_way = True
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Write the answer. Requests that aiohttp refuses before any route is called also get a problem document."""
+        """Write the response. Errors that aiohttp raises before routing are converted to problem
+        documents.
+        """
         if isinstance(resp, web.HTTPException):
             self._answered(resp.status)
             request_ids.begin(request.headers)
@@ -73,18 +75,19 @@ class Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Return the answer to bytes that are not a valid request. It ends the connection, and repeats nothing that
-        was sent."""
-        super().handle_error(request, status, exc, message)  # raises if an answer has begun
+        """Return an error response for a malformed request. The response closes the connection and
+        never echoes the request.
+        """
+        super().handle_error(request, status, exc, message)  # raises if a response has started
         self._answered(status)
         request_ids.begin(request.headers)
         if status >= 500:
             response = internal_problem(self._voice)
         else:
             sentence = (
-                f"A line of the request's head is longer than {bounds.HEADER_BYTES_MAX} bytes."
+                f"The request line or a header is longer than {bounds.HEADER_BYTES_MAX} bytes."
                 if isinstance(exc, LineTooLong)
-                else "These bytes are no HTTP/1.1 request."
+                else "The request is not valid HTTP/1.1."
             )
             response = problem(RejectReason.BAD_REQUEST, sentence, status=status)
         response.force_close()
@@ -92,12 +95,12 @@ class Connection(web.RequestHandler):
 
 
 def open_ones(connections: Iterable[web.RequestHandler]) -> list[Connection]:
-    """Return the open connections; aiohttp keeps some in its list for a moment after they are closed."""
+    """Return the open connections. aiohttp lists closed connections for a short time too."""
     return [each for each in connections if isinstance(each, Connection) and _is_open(each)]
 
 
 def to_give_up(ours: Sequence[Connection]) -> Connection | None:
-    """Return the connection to close for a new one, or None if all are in use."""
+    """Choose the connection to close to make room for a new one, or return None if all are busy."""
     strangers = [each for each in ours if each.principal is None]
     if strangers:
         return strangers[0]  # the oldest one
@@ -111,7 +114,7 @@ def _is_open(connection: Connection) -> bool:
 
 
 def set_headers(response: web.StreamResponse) -> None:
-    """Set the headers that every answer has."""
+    """Set the headers common to all responses."""
     response.headers["Server"] = "tallystick"
     response.headers.setdefault("Cache-Control", "no-store")
     response.headers["X-Content-Type-Options"] = "nosniff"
@@ -120,6 +123,6 @@ def set_headers(response: web.StreamResponse) -> None:
 
 
 def _with_headers(response: web.Response) -> web.Response:
-    """Return the answer with the headers that the application sets for its routes."""
+    """Add the common headers to a response that did not come from a route."""
     set_headers(response)
     return response

@@ -1,5 +1,4 @@
-"""Finds out which form of an answer a client wants, from its Accept header (RFC 9110, section 12.5.1), as far as our
-routes have a choice."""
+"""Chooses a response format from the request's Accept header (RFC 9110, section 12.5.1)."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -13,31 +12,37 @@ _WEIGHT: Final = re.compile(r"[01](\.[0-9]{0,3})?")
 
 
 def wants_json_alone(headers: Mapping[str, str]) -> bool:
-    """Return True if the client accepts JSON but not bytes. A client that sends no such header accepts both."""
+    """Return whether the client accepts JSON but not binary responses. A request without an Accept
+    header accepts both.
+    """
     weights = _weights(headers)
     return weights.get(_JSON, 0.0) > 0 and not any(weights.get(kind) for kind in _BYTES)
 
 
 def prefers_open_metrics(headers: Mapping[str, str]) -> bool:
-    """Return True if the client names OpenMetrics and does not prefer plain text."""
+    """Return whether the client accepts OpenMetrics and does not prefer plain text."""
     weights = _weights(headers)
     wanted = weights.get(OPEN_METRICS, 0.0)
     return wanted > 0 and wanted >= weights.get("text/plain", 0.0)
 
 
 def reads_events(headers: Mapping[str, str]) -> bool:
-    """Return True if the client names event streams among what it accepts, as every EventSource does."""
+    """Return whether the client explicitly accepts server-sent events, as EventSource does."""
     return _weights(headers).get(EVENTS, 0.0) > 0
 
 
 def preferred(headers: Mapping[str, str], kinds: Sequence[str]) -> str:
-    """Return the kind that the client prefers; the first one if it prefers none."""
+    """Return the media type in `kinds` that the client prefers, or the first if it has no
+    preference.
+    """
     weights = _weights(headers)
     return max(kinds, key=lambda kind: weights.get(kind, 0.0))
 
 
 def _weights(headers: Mapping[str, str]) -> dict[str, float]:
-    """Return for each content type the client's preference, from 0 (not accepted) to 1."""
+    """Return the quality value of each media type in the Accept header, from 0 (not accepted) to
+    1.
+    """
     weights: dict[str, float] = {}
     for item in headers.get("Accept", "").lower().split(","):
         kind, *parameters = (part.strip() for part in item.split(";"))

@@ -1,6 +1,8 @@
-"""Lets pages of other sites ask the interface, if they bring a token (https://fetch.spec.whatwg.org/#http-cors-protocol).
+"""Allows cross-origin API requests that carry a bearer token
+(https://fetch.spec.whatwg.org/#http-cors-protocol).
 
-Cookies and client certificates are no part of that: a browser shows no answer to a page that sends them. Not here: who may ask what (`server.http.access_control`).
+Credentials mode is not enabled, so a browser withholds the response from a page that sends cookies
+or client certificates. Authorization is in `server.http.access_control`.
 """
 
 from typing import Final
@@ -17,12 +19,14 @@ _HEADERS: Final = {
 
 
 def is_question(request: web.Request) -> bool:
-    """Whether a browser asks if a page of another site may send a request. It brings no token."""
+    """Return whether `request` is a CORS preflight request, which carries no token."""
     asks = hdrs.ACCESS_CONTROL_REQUEST_METHOD in request.headers
     return request.method == hdrs.METH_OPTIONS and asks and request.path.startswith("/v1/")
 
 
 def allow(request: web.Request, response: web.StreamResponse) -> None:
-    """Let the page read the answer. Only those that need a token: what is open to a machine's neighbours stays theirs."""
+    """Add CORS headers to a `/v1/` response. Other routes are excluded, because they may rely on
+    network location instead of a token.
+    """
     if request.path.startswith("/v1/"):
         response.headers.update(_HEADERS)

@@ -1,9 +1,10 @@
-"""Holds the credentials of clients, from files that are read again when they change: a token issuer's keys, the list of issuers that are
-asked for theirs, and the list of client certificates.
+"""Loads the JWKS, identity provider and client certificate files, and reloads them when they
+change.
 
-Decided here: when a file counts as changed. A changed file that cannot be used has no effect: the earlier version
-still counts, the log says why, and a metric stays at 0 until the file is corrected. Not here: the content of the
-files (`server.auth.jwks`, `issuers`, `server.http.access_control`), and when an issuer is asked (`server.auth.oidc_discovery`).
+If a changed file is invalid, the previous version stays in effect, the error is logged, and a
+metric stays at 0 until the file is fixed. The files are parsed by `server.auth.jwks`,
+`server.auth.identity_providers` and `server.http.access_control`. Key refreshes are scheduled by
+`server.auth.oidc_discovery`.
 """
 
 import asyncio
@@ -24,21 +25,25 @@ from tallystick.server.auth.tokens import Principal, Tokens
 from tallystick.server.http.access_control import CertifiedPrincipal, Gate, load_principals
 
 LOOK_S: Final = 2.0
-"""Seconds between two checks of the files, each of which takes two calls of the operating system."""
+"""Interval in seconds between checks for changed files. Each check takes two system calls."""
 
 KEPT: Final = "issuer-keys"
-"""Folder for the keys of issuers that were last found, in a folder that the process may write."""
+"""Name of the folder that caches identity providers' keys, inside a folder that the process can
+write.
+"""
 
 Mark: TypeAlias = tuple[int, int, int] | None
-"""Tells two versions of a file apart: inode, size, and time of the last change, also of its rights. None if there is
-no file."""
+"""A file's inode, size and ctime (which also reflects permission changes), used to detect changes.
+None if the file does not exist.
+"""
 
 log = structlog.get_logger("tallystick.api")
 
 
 class Credentials:
-    """The credentials of one node's clients. `tokens` and `certified` are used by the `Gate`, and always hold what
-    is valid now."""
+    """The client credentials that a server accepts. `tokens` and `certified` are kept up to date
+    for the `Gate`.
+    """
 
     def __init__(
         self,
@@ -50,17 +55,21 @@ class Credentials:
         issuers: Path | None = None,
         own: Path | None = None,
     ) -> None:
-        """Read the files; no issuer is asked yet. `own`: this process's own folder, where it keeps the keys that it finds; None: the list's.
-        Raises `OperationalError` naming the file that cannot be used, and why."""
+        """Load the credential files without contacting any identity provider.
+
+        Fetched keys are cached under `own`, which defaults to the folder of `issuers`. Raises
+        `OperationalError` if a file is unreadable or invalid.
+        """
         self._jwks, self._principals, self._list = jwks, principals, issuers
         self._context: ssl.SSLContext | None = None
         named = (jwks, principals, issuers)
         self._marks = {path: _mark(path) for path in named if path is not None}
         self._faults: dict[Path, str] = {}
-        """The fault of each unusable file that has been logged."""
+        """The last logged error of each invalid file."""
         self._usable = Gauge(
             "tallystick_credentials_usable",
-            "1 while the file, as it is now, can be used; 0: an earlier version of it counts.",
+            "1 while the credentials file is valid; 0 while it is invalid and an earlier "
+            "version remains in effect.",
             ["file"],
             registry=registry,
         )
@@ -76,7 +85,7 @@ class Credentials:
         for path in self._marks:
             self._usable.labels(path.name).set(1)
         self.issuers: dict[str, FoundKeys] = {}
-        """Those that are asked for their keys, by address."""
+        """The identity providers' key caches, by URL."""
         self._found: Issuers | None = None
         if issuers is not None:
             self._found = Issuers((own or issuers.parent) / KEPT, self._forget, registry)
@@ -90,16 +99,18 @@ class Credentials:
         self._listed = {each.certificate_pem for each in listed} | authorities
 
     def gate(self, metrics_open_on_loopback: bool = False) -> Gate:
-        """Return what finds the principal of a request by these credentials."""
+        """Return a `Gate` that authenticates requests with these credentials."""
         return Gate(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
 
     def context(self, certificate: Path, key: Path) -> ssl.SSLContext:
-        """Return the TLS context of the node's API. Clients listed later are added to it."""
+        """Return the API's TLS context. Client certificates that are listed later are added to
+        it.
+        """
         self._context = server_context(certificate, key, self._listed)
         return self._context
 
     async def watch(self) -> None:
-        """Check the files and ask the issuers regularly, without end."""
+        """Reload changed files and refresh identity providers' keys until cancelled."""
         try:
             while True:
                 if self._found is not None:
@@ -107,15 +118,16 @@ class Credentials:
                 await asyncio.sleep(LOOK_S)
                 try:
                     await self.look()
-                except Exception:  # a bug here must not keep a removed principal admitted for ever
+                except Exception:  # a bug must not stop future revocations
                     log.exception("credentials not looked after")
         finally:
             if self._found is not None:
                 self._found.close()
 
     async def look(self) -> None:
-        """Read the files that have changed. One that cannot be used is tried again each time, since what it lacks
-        may be in another file beside it."""
+        """Reload the files that have changed. An invalid file is retried on every call, because the
+        cause may be another file that it references.
+        """
         for path, known in list(self._marks.items()):
             mark = await asyncio.to_thread(_mark, path)
             if mark == known:
@@ -152,7 +164,9 @@ class Credentials:
             self._found.take(entries)
 
     def _trust(self, certificates: set[str]) -> None:
-        """Let clients with these certificates, or with one that these vouch for, complete the handshake."""
+        """Allow TLS handshakes with these certificates and with any certificate that they have
+        issued.
+        """
         if self._context is not None:
             list_clients(self._context, certificates - self._listed)
         self._listed |= certificates
@@ -176,14 +190,14 @@ def _issuers(path: Path) -> tuple[tuple[IssuerEntry, ...], set[str]]:
 
 
 def _authorities(entries: Iterable[IssuerEntry]) -> set[str]:
-    """Return the files of authorities whose client certificates may be presented beside a token."""
+    """Return the PEM contents of the CAs whose client certificates may accompany a token."""
     found = set()
     for path in {each.certificates for each in entries if each.certificates is not None}:
         pem = path.read_text()
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=pem)
         except (ssl.SSLError, ValueError):
-            raise ValueError(f"{path}: holds no certificate in PEM form") from None
+            raise ValueError(f"{path}: contains no PEM certificate") from None
         found.add(pem)
     return found
 

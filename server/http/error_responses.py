@@ -1,8 +1,8 @@
-"""Turns every error into a problem+json answer (RFC 9457), made from a `RejectReason`: one code, one status, one
-sentence.
+"""Converts errors to problem+json responses (RFC 9457). Each `RejectReason` has one code, HTTP
+status and title.
 
-`type` names the code; `retryable` says whether the same request may succeed later; facts about the refusal are
-further members.
+`type` identifies the code, and `retryable` says whether the same request may succeed later. Details
+of a refusal are added as extension members.
 """
 
 import json
@@ -21,8 +21,9 @@ from tallystick.server.ratelimit.quotas import NOTHING_TAKEN
 PROBLEM_TYPE = "https://tallystick.invalid/problems/"
 CONTENT_TYPE = "application/problem+json"
 RETRY_AFTER_S = 1
-"""Seconds after which a client should try again: a quota's moving window is one second long, and a full pool empties
-within one."""
+"""Value of the Retry-After header. Rate limit windows last one second, and a full mempool drains
+within that time.
+"""
 
 _STATUS = {
     RejectReason.UNAUTHENTICATED: 401,
@@ -41,49 +42,55 @@ _CHALLENGES = {
     RejectReason.UNAUTHENTICATED: 'Bearer realm="tallystick"',
     RejectReason.FORBIDDEN: 'Bearer realm="tallystick", error="insufficient_scope"',
 }
-"""Headers that RFC 6750, section 3, requires in answers to clients whose token does not suffice."""
+"""WWW-Authenticate headers for missing or insufficient credentials (RFC 6750, section 3)."""
 
 OVERLOAD = frozenset({RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT})
-"""Reasons that mean: there is no room now, try again later."""
+"""Reason codes that mean that the server is at capacity and the client should retry later."""
 
 _TITLES = {
-    RejectReason.OVERLOADED: "The node is full.",
-    RejectReason.QUOTA_SPENT: "The quota is spent.",
-    RejectReason.NOT_READY: "The node cannot take work now.",
+    RejectReason.OVERLOADED: "The node is overloaded.",
+    RejectReason.QUOTA_SPENT: "The rate limit was exceeded.",
+    RejectReason.NOT_READY: "The node is not ready.",
 }
-"""Titles for reasons whose own sentence is about the node as a whole, while the answer is about one request."""
+"""Response titles that replace default messages which describe the node as a whole instead of one
+request.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Voice:
-    """The sentences with which a server refuses a request or reports a failure."""
+    """The server-specific messages used in error responses."""
 
-    failed: str = "The node failed to answer; its log has the cause."
-    stopped: str = "The node stopped before it could answer."
+    failed: str = "The node had an internal error; see its log for the cause."
+    stopped: str = "The node stopped before it could respond."
     titles: Mapping[RejectReason, str] = field(default_factory=lambda: _TITLES)
-    """Titles for reasons whose own sentence would say too much."""
+    """Titles that override the default messages of these reason codes."""
     nothing_done: str = NOTHING_TAKEN
-    """Last sentence of a refusal: what has become of the request."""
-    outcome_open: str = "Whether something was accepted is open: ask any node by account and id."
-    """Last sentence of a failure: what may have become of the request, and what to do."""
+    """The last sentence of a refusal, which states that the request had no effect."""
+    outcome_open: str = "The outcome is unknown: query any node by account and id."
+    """The last sentence of a failure, which states that the outcome is unknown and what to do."""
 
 
 NODE: Final = Voice()
 
 
 class TooManyTransactions(Refused):
-    """Raised for a request with more transactions than any quota allows. The status is 413; for a single transaction
-    that is too large it is 400."""
+    """Raised when a request contains more transactions than the client's limits allow. Its status
+    is 413, whereas a single oversized transaction gets 400.
+    """
 
     def __init__(self, count: int, transactions_max: int) -> None:
-        sentence = f"Of this client, a request has at most {transactions_max} transactions, not {count}: send several."
+        sentence = (
+            f"The request has {count} transactions, but this client's limit is {transactions_max} "
+            "per request. Split it into several requests."
+        )
         super().__init__(
             RejectReason.OVERSIZED, sentence, transactions=count, transactions_max=transactions_max
         )
 
 
 def status_of(reason: RejectReason) -> int:
-    """Return the HTTP status of a refusal; 400 unless the reason has its own."""
+    """Return the HTTP status for a reason code, 400 by default."""
     return _STATUS.get(reason, 400)
 
 
@@ -94,7 +101,9 @@ def problem(
     facts: Mapping[str, object] | None = None,
     voice: Voice = NODE,
 ) -> web.Response:
-    """Return the answer for one refusal. Bytes among the facts become hex."""
+    """Build the problem+json response for a reason code. Byte values in `facts` are encoded as
+    hex.
+    """
     status = status or status_of(reason)
     title = voice.titles.get(reason, reason.sentence)
     if reason in voice.titles and detail in ("", reason.sentence):
@@ -120,28 +129,32 @@ def problem(
 
 
 def not_now(reason: RejectReason) -> str:
-    """Return the sentence for one transaction among several for which there was no room."""
-    return f"{_TITLES.get(reason, reason.sentence)} Hand in the same bytes again."
+    """Return the message for a transaction in a batch that was refused for lack of capacity."""
+    return f"{_TITLES.get(reason, reason.sentence)} Submit the same bytes again."
 
 
 def problem_of(refused: Refused, voice: Voice = NODE) -> web.Response:
-    """Return the answer for a `Refused` that was raised."""
+    """Convert a `Refused` exception to a problem+json response."""
     status = 413 if isinstance(refused, TooManyTransactions) else None
     return problem(refused.reason, refused.detail, status, refused.facts, voice)
 
 
 def problem_of_http(error: web.HTTPException, voice: Voice = NODE) -> web.Response:
-    """Return the answer for a refusal by aiohttp itself, in our form."""
+    """Convert an aiohttp HTTP exception to a problem+json response."""
     match error:
         case web.HTTPNotFound():
             return problem(RejectReason.NOT_FOUND, "There is no such path.")
         case web.HTTPMethodNotAllowed():
-            response = problem(RejectReason.BAD_REQUEST, "This path has other methods.", status=405)
+            response = problem(
+                RejectReason.BAD_REQUEST,
+                "This path does not support the request method.",
+                status=405,
+            )
             response.headers[hdrs.ALLOW] = ", ".join(sorted(error.allowed_methods))
             return response
         case web.HTTPRequestEntityTooLarge():
             sentence = (
-                f"A request body is at most {bounds.BODY_BYTES_MAX} bytes. {voice.nothing_done}"
+                f"The request body exceeds {bounds.BODY_BYTES_MAX} bytes. {voice.nothing_done}"
             )
             return problem(RejectReason.OVERSIZED, sentence, status=413)
         case web.HTTPRequestTimeout():
@@ -154,18 +167,20 @@ def problem_of_http(error: web.HTTPException, voice: Voice = NODE) -> web.Respon
 
 
 def internal_problem(voice: Voice = NODE) -> web.Response:
-    """Return the answer for a bug of ours. It has no details; the log has them."""
+    """Return a 500 response for an internal error. The details appear only in the log."""
     return _unknown("INTERNAL", 500, voice.failed, voice)
 
 
 def unavailable_problem(voice: Voice = NODE) -> web.Response:
-    """Return the answer for a failure from outside (disk, a process that stops) while the request was handled."""
+    """Return a 503 response for an operational failure during the request, such as a disk error or
+    shutdown.
+    """
     return _unknown("UNAVAILABLE", 503, voice.stopped, voice)
 
 
 def unread_problem(voice: Voice = NODE) -> web.Response:
-    """Return the answer that replaces one for which there is no room."""
-    return _unknown("UNAVAILABLE", 503, "Too many answers wait to be read.", voice)
+    """Return the 503 response that is sent when too much response data is waiting to be read."""
+    return _unknown("UNAVAILABLE", 503, "Too many responses are waiting to be read.", voice)
 
 
 def _unknown(code: str, status: int, title: str, voice: Voice) -> web.Response:

@@ -18,11 +18,13 @@ from tallystick.server.process.credential_expiry import (
 
 
 def expiring_clients(principals: Path | None) -> Iterator[Expiry]:
-    """Yield the ends of the certificates by which clients are known. Of a client that has several, the last one counts: he has renewed it."""
+    """Yield the expiry time of each client's certificate. If a client has several, the latest
+    counts, because it is the renewal.
+    """
     try:
         listed = () if principals is None else load_principals(principals)
     except (OSError, ValueError):
-        return  # `server.http.credential_store` reports a file that cannot be used
+        return  # `server.http.credential_store` reports invalid files
     ends: dict[str, int] = {}
     for each in listed:
         name, end_s = each.principal.name, certificate_expiry(each.certificate_pem.encode())
@@ -34,7 +36,9 @@ def expiring_clients(principals: Path | None) -> Iterator[Expiry]:
 def watch_expiring(
     app: web.Application, registry: CollectorRegistry, find: Callable[[], Iterable[Expiry]]
 ) -> None:
-    """Tell what expires for as long as `app` is served: as a metric and in the log. `find` reads the files, on a thread."""
+    """Report credential expiry as a metric and in the log while `app` is running. `find` reads the
+    files and runs in a thread.
+    """
     expiring = ExpiryMonitor(find)
     registry.register(expiring)
 

@@ -1,7 +1,7 @@
-"""Runs the HTTPS server of an application: its listening socket, its connections and their bounds.
+"""The HTTPS server: listens on a socket and limits the number and duration of connections.
 
-Slow clients lose their connection: handshake, request head and body each have a time limit. The number of
-connections is limited, too. Not here: what is served (`server.http.middleware`).
+The TLS handshake, request headers and request body each have a timeout, so slow clients are
+disconnected. Requests are handled by `server.http.middleware`.
 """
 
 import asyncio
@@ -18,23 +18,26 @@ from tallystick.server.http.connection import Connection, open_ones, to_give_up
 from tallystick.server.http.middleware import FRONT
 
 _PROTOCOL_LOG: Final = logging.getLogger("tallystick.api.protocol")
-"""aiohttp logs every malformed request as an error with a stack trace, so a stranger could fill the disk."""
+"""aiohttp's protocol logger, silenced because it logs a stack trace for every malformed request,
+which would let an attacker fill the disk.
+"""
 _PROTOCOL_LOG.setLevel(logging.CRITICAL)
 
 SHUTDOWN_S: Final = 1.0
-"""How long running requests may take to end when the process stops. After that their outcome is open, and clients
-ask again."""
+"""Grace period for running requests at shutdown. After that, their outcome is unknown and clients
+must retry.
+"""
 
 
 class _Refuser(asyncio.Protocol):
-    """Accepts a connection beyond the bound, and closes it at once."""
+    """Immediately closes a connection that exceeds the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
 
 
 class ApiServer:
-    """The listening socket of one application. Call `start` and `stop` once each."""
+    """An HTTPS server for one aiohttp application. Call `start` and `stop` once each."""
 
     def __init__(
         self,
@@ -57,7 +60,7 @@ class ApiServer:
         self._listening: asyncio.Server | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Start to listen, and return the port (`port` 0 asks for any free one)."""
+        """Start listening and return the port. If `port` is 0, a free port is chosen."""
         await self._runner.setup()
         try:
             self._listening = await listen(
@@ -65,7 +68,8 @@ class ApiServer:
             )
         except OSError as error:
             raise OperationalError(
-                f"cannot listen for clients on {host}:{port}: {error.strerror}. Does something else listen there?"
+                f"cannot listen for clients on {host}:{port}: {error.strerror}. Check whether "
+                "another process uses this port"
             ) from error
         bound: int = self._listening.sockets[0].getsockname()[1]
         return bound
@@ -77,11 +81,11 @@ class ApiServer:
         return Connection(server, self._count, self._voice, **self._settings)
 
     def _count(self, status: int) -> None:
-        """Count an answer that no route gave."""
+        """Count a response that did not come from a route."""
         self._runner.app[FRONT].meters.requests.labels("none", str(status)).inc()
 
     def _has_room(self, server: web.Server) -> bool:
-        """Return whether there is room for one more connection, closing an idle one if need be."""
+        """Return whether another connection can be accepted, closing an idle one if necessary."""
         if len(server.connections) < self._connections_max:
             return True
         ours = open_ones(server.connections)
@@ -94,7 +98,7 @@ class ApiServer:
         return True
 
     async def stop(self) -> None:
-        """Stop listening, let running requests end, and close all connections."""
+        """Stop listening, wait briefly for running requests, and close all connections."""
         if self._listening is not None:
             self._listening.close()
         await self._runner.cleanup()

@@ -11,24 +11,26 @@ _SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0
 
 
 def metrics_answer(request: web.Request, registry: CollectorRegistry) -> web.Response:
-    """Return all metrics: in OpenMetrics for whoever accepts that, else in the older text format."""
+    """Return the `/metrics` response, in OpenMetrics format if the client accepts it and in the
+    Prometheus text format otherwise.
+    """
     encode, kind = choose_encoder(OPEN_METRICS if prefers_open_metrics(request.headers) else "")
     return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: kind})
 
 
 class RequestMeters:
-    """Counts requests and measures their time."""
+    """Prometheus metrics for HTTP request counts and latency."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self.requests = Counter(
             "tallystick_http_requests",
-            "Requests answered.",
+            "HTTP requests by route and response status.",
             ("route", "status"),
             registry=registry,
         )
         self.seconds = Histogram(
             "tallystick_http_seconds",
-            "Seconds from request head to answer.",
+            "Seconds from receiving the request headers to the response.",
             ("route",),
             buckets=_SECONDS,
             registry=registry,

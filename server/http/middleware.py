@@ -1,9 +1,9 @@
-"""Checks every request in the same order, for all our servers: a node's API and the books'. It knows nothing of the
-ledger.
+"""The request pipeline shared by all API servers. It has no knowledge of the ledger.
 
-Order: route known → principal and scope → quota → handler; every refusal is sent as problem+json. The routes are the
-rows of a table (`route`); a handler without a row, or a row without a handler, stops the process at start. Not here:
-the socket (`server.http.https_server`).
+Each request goes through routing, authentication, the scope check and rate limiting before it
+reaches its handler. Errors are returned as problem+json. A handler that is not in the route table
+(`server.http.route`), or a route without a handler, prevents startup. Sockets are managed by
+`server.http.https_server`.
 """
 
 import asyncio
@@ -49,51 +49,55 @@ Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 log = structlog.get_logger("tallystick.api")
 
 _PIECE_BYTES: Final = 256 * 1024
-"""Size of the pieces in which a long answer is written."""
+"""Chunk size for writing large responses."""
 
 CLIENT_GONE: Final = 499
-"""Status that is counted if the client had gone before its answer."""
+"""Status recorded in metrics when the client disconnects before the response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Front:
-    """What the checks of every request need."""
+    """The dependencies of the request middleware: access control, rate limits and metrics."""
 
     gate: Gate
     quotas: Quotas
     meters: RequestMeters
     credentials: Credentials | None = None
-    """Credentials whose files are read again while the app is served; None if there are none."""
+    """Credentials to reload while the application runs, if any."""
     voice: Voice = NODE
 
 
 _COME_BACK_MS = 5_000
-"""After which an EventSource comes back that cannot be served now."""
+"""Reconnection delay sent to an EventSource client that cannot be served now."""
 
 FRONT: web.AppKey[Front] = web.AppKey("front", Front)
 TABLE: web.AppKey[dict[tuple[str, str], Route]] = web.AppKey("table", dict)
 PAGES: web.AppKey[set[tuple[str, str]]] = web.AppKey("pages", set)
-"""(method, path) of pages for people, which check access themselves: people sign in, and see errors as pages."""
+"""The (method, path) pairs of web UI pages. They do their own access control, because users log in
+and see errors as HTML.
+"""
 PRINCIPAL: web.RequestKey[Principal] = web.RequestKey("principal", Principal)
 
 
 def make_frame(
     front: Front, routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> web.Application:
-    """Return an application that serves exactly `routes`; HEAD works wherever GET does. Raises `InvariantError` if a
-    row has no handler."""
+    """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
+    `InvariantError` if a route has no handler.
+    """
     app = web.Application(
         middlewares=[_answer_every_error, _check_access], client_max_size=bounds.BODY_BYTES_MAX
     )
     app[FRONT] = front
     app[PAGES] = set()
     app[TABLE] = {(route.method, route.path): route for route in routes}
-    invariant(len(app[TABLE]) == len(routes), "two rows of the route table are the same")
+    invariant(len(app[TABLE]) == len(routes), "the route table has a duplicate method and path")
     for name in ("none", *(route.name for route in routes)):
-        # Prometheus sees no growth in a counter that begins with the first errors.
+        # Start at 0: Prometheus cannot see an increase in a series that appears with the first
+        # error.
         front.meters.requests.labels(name, "500")
     for route in routes:
-        invariant(route.name in handlers, "a row without a handler", route=route.name)
+        invariant(route.name in handlers, "a route in the table has no handler", route=route.name)
         app.router.add_route(route.method, route.path, handlers[route.name])
         if route.method == hdrs.METH_GET:
             app[TABLE][hdrs.METH_HEAD, route.path] = route
@@ -105,7 +109,7 @@ def make_frame(
 
 
 async def _watch_credentials(app: web.Application) -> AsyncIterator[None]:
-    """Watch the files of keys and principals while the app is served."""
+    """Reload the credential files in the background while the application runs."""
     credentials = app[FRONT].credentials
     watching = None if credentials is None else in_background(credentials.watch(), "credentials")
     yield
@@ -115,12 +119,14 @@ async def _watch_credentials(app: web.Application) -> AsyncIterator[None]:
 
 
 async def _refuse_undeclared_routes(app: web.Application) -> None:
-    """Stop the start if a route was added without a row in the table: it would have no scopes."""
+    """Abort startup if a registered route is missing from the route table, because it would have no
+    scope check.
+    """
     for route in app.router.routes():
         path = route.resource.canonical if route.resource else ""
         invariant(
             (route.method, path) in app[TABLE] or (route.method, path) in app[PAGES],
-            "a route without a declared row",
+            "a registered route is missing from the route table",
             method=route.method,
             path=path,
         )
@@ -147,10 +153,14 @@ async def _check_access(request: web.Request, handler: Handler) -> web.StreamRes
 
 
 def admitted_still(request: web.Request) -> Principal:
-    """Return the principal of a request that lasts long, judged by the token and the credentials as they are now.
-    Raises `Refused` if they may not use it any more."""
-    route = present(_row(request), "a request without a route")
-    return present(request.app[FRONT].gate.admit(request, route), "an open route that lasts")
+    """Authorize a long-running request again with the current credentials and return its principal.
+    Raises `Refused` if its access has expired or been revoked.
+    """
+    route = present(_row(request), "the request has no route")
+    return present(
+        request.app[FRONT].gate.admit(request, route),
+        "a streaming route must require authentication",
+    )
 
 
 def _row(request: web.Request) -> Route | None:
@@ -172,7 +182,7 @@ async def _answer_every_error(request: web.Request, handler: Handler) -> web.Str
     meters.requests.labels(name, str(response.status)).inc()
     if not (route and route.lasts):
         meters.seconds.labels(name).observe(seconds)
-    if response.status >= 400:  # a log line is costly, even unwritten
+    if response.status >= 400:  # logging is costly even when filtered out
         log.debug("refused", route=name, status=response.status, seconds=round(seconds, 4))
     if route and route.lasts and response.status in (429, 503):
         response = _for_event_source(request, response)
@@ -180,8 +190,10 @@ async def _answer_every_error(request: web.Request, handler: Handler) -> web.Str
 
 
 def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.StreamResponse:
-    """Return a refusal for this moment as a stream that ends with it, if the client reads event streams: at any status but 200 an
-    EventSource never comes back (WHATWG HTML, 9.2.3)."""
+    """Convert a temporary refusal to a final server-sent event if the client accepts event streams.
+
+    An EventSource does not reconnect after any status other than 200 (WHATWG HTML, section 9.2.3).
+    """
     body = refusal.body if isinstance(refusal, web.Response) else None
     if not isinstance(body, bytes) or not reads_events(request.headers):
         return refusal
@@ -190,8 +202,10 @@ def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.
 
 
 async def _delivered(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-    """Write a long answer piece by piece, and return once its client has read nearly all of it. Written at once, it
-    would lie in the TLS layer's memory and count as sent."""
+    """Write a large response in chunks and return once the client has read most of it.
+
+    A single write would be buffered in the TLS layer and escape the limit on unread response bytes.
+    """
     body = response.body if isinstance(response, web.Response) else None
     if not isinstance(body, bytes) or len(body) <= _PIECE_BYTES or request.method == hdrs.METH_HEAD:
         return response
@@ -222,20 +236,22 @@ async def _answered(request: web.Request, handler: Handler) -> web.StreamRespons
     except web.HTTPException as error:
         return problem_of_http(error, voice)
     except web.RequestPayloadError:
-        return problem(RejectReason.BAD_REQUEST, f"The body ended early. {voice.nothing_done}")
+        return problem(
+            RejectReason.BAD_REQUEST, f"The request body is incomplete. {voice.nothing_done}"
+        )
     except ConnectionError as error:
         if request.transport is not None and not request.transport.is_closing():
             log.exception("failure", method=request.method, path=request.path)
             return internal_problem(voice)
         log.debug("client gone", method=request.method, path=request.path, error=str(error))
-        return web.Response(status=CLIENT_GONE)  # nobody reads it
+        return web.Response(status=CLIENT_GONE)  # only recorded in metrics
     except OperationalError as error:
         log.warning("unavailable", method=request.method, path=request.path, error=str(error))
         return unavailable_problem(voice)
     except InvariantError:
         log.exception("broken invariant", method=request.method, path=request.path)
         return internal_problem(voice)
-    except Exception:  # the last line of defence: the client gets a problem, the log the cause
+    except Exception:  # last resort: log the cause and return a generic error
         log.exception("failure", method=request.method, path=request.path)
         return internal_problem(voice)
 

@@ -1,4 +1,4 @@
-"""Generates the OpenAPI 3.1 document from the route table and the pydantic models, so that it always matches both."""
+"""Generates a server's OpenAPI 3.1 document from its route table and pydantic models."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -43,16 +43,17 @@ REQUEST_ID: Final = {
     "name": request_ids.HEADER,
     "in": "header",
     "required": False,
-    "description": "Names the request in the node's log and in the answer's header; else the node names it.",
+    "description": "Identifies the request in the server's log and is echoed in the response. If omitted, "
+    "the server generates an id.",
     "schema": {"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"},
 }
 _OF_A_BODY = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
-"""Refusals that only requests with a body can get."""
+"""Error codes, by status, that apply only to requests with a body."""
 
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """Title and description of a server, and the patterns of its parameters."""
+    """A server's OpenAPI title, description and parameter patterns."""
 
     title: str
     description: str
@@ -63,14 +64,14 @@ class About:
 
 NODE: Final = About(
     "Tallystick node",
-    "Settlement between banks; every outcome has a receipt that is verified offline.",
+    "Interbank settlement API. Every outcome has a receipt that can be verified offline.",
     _PATH_PATTERNS,
     _QUERY_PATTERNS,
 )
 
 
 def openapi_document(routes: Sequence[Route], version: str, about: About = NODE) -> dict[str, Any]:
-    """Return the whole document for these routes."""
+    """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, about)
@@ -103,8 +104,8 @@ def _operation(route: Route, about: About) -> dict[str, Any]:
         operation["security"] = []
     else:
         names = " or ".join(sorted(scope.value for scope in route.scopes))
-        payer = ", or submit and read:accounts for payments of the token's accounts"
-        operation["description"] = f"Needs the scope {names}{payer * route.for_payer}."
+        payer = ", or both submit and read:accounts for payments that involve the token's accounts"
+        operation["description"] = f"Requires the scope {names}{payer * route.for_payer}."
         operation["security"] = [{"bearer": []}, {"certificate": []}]
     if route.request is not None:
         operation["requestBody"] = {
@@ -166,7 +167,7 @@ def _responses(route: Route) -> dict[str, Any]:
 
 
 def _good(route: Route, kind: str) -> dict[str, Any]:
-    """Return the schema of a successful answer with this content type."""
+    """Return the schema of a route's successful response for the media type `kind`."""
     if kind == "application/json":
         if route.response is not None and route.short_response is not None:
             return {"schema": {"anyOf": [_ref(route.response), _ref(route.short_response)]}}
@@ -201,9 +202,9 @@ def _ref(model: type[BaseModel]) -> dict[str, str]:
 
 
 OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
-"""The encoded document for the routes that this app serves, made once."""
+"""Application key for the OpenAPI document, which is encoded once at startup."""
 
 
 def encode_document(document: object) -> bytes:
-    """Return the document as JSON bytes."""
+    """Encode an OpenAPI document as JSON."""
     return msgspec.json.encode(document)

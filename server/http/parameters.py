@@ -11,14 +11,16 @@ _HEX = re.compile(r"[0-9a-fA-F]*")
 
 
 def path_bytes(request: web.Request, name: str, length: int) -> bytes:
-    """Return the path's hex parameter, of exactly `length` bytes. Raises `Refused(BAD_REQUEST)` if it is not that."""
+    """Decode a hex path parameter of exactly `length` bytes. Raises `Refused(BAD_REQUEST)` if it is
+    malformed.
+    """
     return _bytes_of(
-        name, present(request.match_info.get(name), "a route without its parameter"), length
+        name, present(request.match_info.get(name), "the route lacks this path parameter"), length
     )
 
 
 def query_bytes(request: web.Request, name: str, length: int) -> bytes | None:
-    """Return the query's hex parameter, or None if it is absent."""
+    """Decode a hex query parameter of exactly `length` bytes, or return None if it is absent."""
     text = request.query.get(name)
     return None if text is None else _bytes_of(name, text, length)
 
@@ -26,5 +28,5 @@ def query_bytes(request: web.Request, name: str, length: int) -> bytes | None:
 def _bytes_of(name: str, text: str, length: int) -> bytes:
     digits = text.removeprefix("0x")
     if len(digits) != 2 * length or not _HEX.fullmatch(digits):
-        raise Refused(RejectReason.BAD_REQUEST, f"{name} is {length} bytes of hex.")
+        raise Refused(RejectReason.BAD_REQUEST, f"{name} must be {length} bytes, encoded as hex.")
     return bytes.fromhex(digits)

@@ -1,7 +1,7 @@
-"""Gives each request an id, which is in the log's lines, in the answer's header and in its problem document.
+"""Assigns each request an id that appears in log lines, the response header and error responses.
 
-The client may send one, so that its log and ours can be compared. aiohttp runs each request in a context of its own,
-so one request's id never appears in another's lines.
+Clients may supply the id to correlate their logs with the server's. aiohttp runs each request in
+its own context, so ids never leak between requests.
 """
 
 import re
@@ -14,15 +14,16 @@ import structlog
 
 HEADER: Final = "X-Request-Id"
 _USABLE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
-"""Ids that are accepted from clients; anything else must not reach the log."""
+"""Pattern for client-supplied ids. Other values must not reach the log."""
 _RANDOM: Final = Random()
-"""Ids need not be secret, but consecutive numbers would tell a client how much others ask."""
+"""Ids need not be secret, but sequential ids would reveal other clients' request volume."""
 _CURRENT: Final[ContextVar[str | None]] = ContextVar("request_id", default=None)
 
 
 def begin(headers: Mapping[str, str]) -> str:
-    """Give the request with these headers an id, and return it. It is used for everything logged and answered in
-    this context from now on."""
+    """Set and return the id of the current request, using the client's X-Request-Id if it is
+    valid.
+    """
     request_id = headers.get(HEADER, "")
     if not _USABLE.fullmatch(request_id):
         request_id = f"{_RANDOM.getrandbits(64):016x}"
@@ -32,5 +33,5 @@ def begin(headers: Mapping[str, str]) -> str:
 
 
 def current() -> str | None:
-    """Return the id of the present request; None outside of one."""
+    """Return the id of the current request, or None outside a request."""
     return _CURRENT.get()

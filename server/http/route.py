@@ -1,7 +1,7 @@
-"""Defines a row of a server's route table: who may use the route, what it takes and what it answers.
+"""The route table entry: a route's required scopes, parameters and response types.
 
-Access, the OpenAPI document and the handlers all use the same rows (`server.http.middleware`, `server.http.openapi`). Not here: the tables
-themselves.
+Access control (`server.http.middleware`) and the OpenAPI document (`server.http.openapi`) use the
+same entries. Each server defines its own table.
 """
 
 from dataclasses import dataclass
@@ -20,12 +20,14 @@ _GUARDED = (
 )
 
 PAYER: Final = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
-"""Scopes of a customer's app that pays. It hears the receipt of what it hands in, so it may ask for that again."""
+"""Scopes of a customer's payment app. It receives a receipt when it submits a payment, so it may
+also fetch that receipt later.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One route."""
+    """An HTTP route with its required scopes and its request and response types."""
 
     name: str
     method: str
@@ -33,30 +35,34 @@ class Route:
     scopes: frozenset[Scope] | None
     summary: str
     response: type[BaseModel] | None
-    """None if the answer is not JSON with a schema of ours (metrics, the OpenAPI document, a receipt, the genesis
-    file)."""
+    """The response model, or None if there is none (metrics, the OpenAPI document, receipts and the
+    genesis file).
+    """
     request: type[BaseModel] | None = None
     query: tuple[tuple[str, str], ...] = ()
-    """Query parameters, each with its meaning."""
+    """Query parameters as (name, description)."""
     kinds: tuple[str, ...] = ("application/json",)
-    """Content types of a successful answer."""
+    """Media types of a successful response."""
     refusals: tuple[RejectReason, ...] = ()
     for_payer: bool = False
-    """True: also for a token with `submit` and `read:accounts`, about payments that its accounts made or received."""
+    """If True, a token with both `submit` and `read:accounts` may also use the route, for payments
+    that its accounts sent or received.
+    """
     served_by_observer: bool = True
     lasts: bool = False
-    """True for a stream. The number of streams has a bound of its own, and their duration says nothing about the
-    server's speed."""
+    """True for streaming routes, which have their own concurrency limit and are excluded from
+    latency metrics.
+    """
 
     short_response: type[BaseModel] | None = None
     """A more compact alternative to `response` that the client can request."""
 
     def permits(self, scopes: frozenset[Scope]) -> bool:
-        """Return whether somebody with these scopes may use the route."""
+        """Return whether a principal with `scopes` may use the route."""
         if self.scopes is None or scopes & self.scopes:
             return True
         return self.for_payer and scopes >= PAYER
 
     def possible_refusals(self) -> tuple[RejectReason, ...]:
-        """Return the reasons with which this route may refuse; each has its status in `server.http.error_responses`."""
+        """Return the reason codes that this route can respond with."""
         return self.refusals if self.scopes is None else (*_GUARDED, *self.refusals)

@@ -7,11 +7,13 @@ from pydantic import BaseModel, ConfigDict, StringConstraints
 HexIn: TypeAlias = Annotated[str, StringConstraints(pattern=r"^(0x)?([0-9a-fA-F]{2})+$")]
 Hex: TypeAlias = Annotated[str, StringConstraints(pattern=r"^([0-9a-f]{2})*$")]
 Document: TypeAlias = dict[str, Any]
-"""A JSON object with a format of its own (receipt, genesis, proof)."""
+"""A JSON object whose format is specified elsewhere, such as a receipt, proof or genesis
+document.
+"""
 
 
 class Problem(BaseModel):
-    """RFC 9457 problem+json; further members are facts about the refusal."""
+    """An error response (RFC 9457 problem+json). Additional members give details of the error."""
 
     model_config = ConfigDict(extra="allow")
 
@@ -22,4 +24,4 @@ class Problem(BaseModel):
     code: str
     retryable: bool
     request_id: str | None = None
-    """As in the header X-Request-Id and in the node's log."""
+    """The request id, as in the X-Request-Id header and the server's log."""

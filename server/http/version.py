@@ -1,10 +1,10 @@
-"""Returns the release that runs, for status and API descriptions."""
+"""The running Tallystick version, for status responses and OpenAPI documents."""
 
 from importlib.metadata import PackageNotFoundError, version
 
 
 def release() -> str:
-    """Return the version from the package's metadata; "0" in a source folder that was never installed."""
+    """Return the installed package version, or "0" in a source tree that is not installed."""
     try:
         return version("tallystick")
     except PackageNotFoundError:

@@ -1,9 +1,9 @@
-"""Limits how much each principal and participant may request per second (by `limits`' moving window), and how much is
-under way at once.
+"""Per-second rate limits and concurrency limits for each principal and participant.
 
-The library's own memory store starts a timer thread every 10 ms and keeps one list entry per unit. The store here
-keeps one entry per hit, needs no thread, has a bounded number of keys, and gets its clock from outside, so that
-tests need no sleep.
+Rates use the moving window strategy of the `limits` package. Its in-memory store starts a timer
+thread every 10 ms and keeps one list entry per unit, so this module has its own. That store keeps
+one entry per hit, needs no thread, limits the number of keys and takes an injected clock, so that
+tests need not sleep.
 """
 
 import asyncio
@@ -23,8 +23,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.ratelimit.redis_quotas import Leases
 
-NOTHING_TAKEN: Final = "Nothing was taken from this request; what an earlier one handed in stands."
-"""More cannot be said of transactions that nobody has looked up: the same ones may have settled before."""
+NOTHING_TAKEN: Final = "Nothing in this request was accepted; earlier submissions are not affected."
+"""The server cannot promise more without a lookup, because the same transactions may already have
+settled.
+"""
 
 
 _OWN: Final = "looks/"
@@ -32,12 +34,14 @@ _OWN: Final = "looks/"
 
 @dataclass(frozen=True, slots=True)
 class RequestRules:
-    """Limits of requests beside that of each principal. Without any, a request costs nothing more."""
+    """Optional per-bank and per-route rate limits, applied on top of the per-principal limit. They
+    add no overhead when unset.
+    """
 
     bank_per_s: int = 0
-    """Requests of all principals of one bank; 0: no limit."""
+    """Requests per second across all principals of one bank. 0 means no limit."""
     route_per_s: Mapping[str, int] = field(default_factory=dict)
-    """Route → requests of one bank, or of one principal without a bank."""
+    """Requests per second by route, counted per bank, or per principal if it has no bank."""
 
 
 @dataclass(slots=True)
@@ -51,7 +55,9 @@ class _Window:
 
 
 class WindowStore(Storage, MovingWindowSupport):
-    """Keeps moving windows in memory, at most `keys_max`; the key that has been idle longest is dropped first."""
+    """In-memory store for up to `keys_max` moving windows. The least recently used key is evicted
+    first.
+    """
 
     STORAGE_SCHEME = ["tallystick-windows"]
 
@@ -61,7 +67,9 @@ class WindowStore(Storage, MovingWindowSupport):
         keys_max: int = bounds.QUOTA_PRINCIPALS_MAX,
         leases: Leases | None = None,
     ) -> None:
-        """`leases`: what other gateways admit counts as well, but for look-ups, which cost this one alone."""
+        """Create the store. With `leases`, usage on other servers also counts, except for ledger
+        lookups, which only load this server.
+        """
         super().__init__()
         self._leases = leases
         self._now_s = now_s
@@ -73,7 +81,9 @@ class WindowStore(Storage, MovingWindowSupport):
         return ValueError
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        """Count `amount` and return True if the last `expiry` seconds then hold at most `limit`; else return False."""
+        """Record `amount` and return True if the total in the last `expiry` seconds stays within
+        `limit`. Otherwise return False.
+        """
         now = self._now_s()
         window = self._windows.setdefault(key, _Window())
         self._windows.move_to_end(key)
@@ -93,7 +103,7 @@ class WindowStore(Storage, MovingWindowSupport):
         return True
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        """Return the start of the window in seconds, and the units in it."""
+        """Return the window's start time in seconds and the number of units in it."""
         window = self._windows.get(key)
         if window is None:
             return self._now_s(), 0
@@ -112,22 +122,24 @@ class WindowStore(Storage, MovingWindowSupport):
         self._windows.pop(key, None)
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        raise NotImplementedError("this store serves moving windows only")
+        raise NotImplementedError("this store supports only moving windows")
 
     def get(self, key: str) -> int:
-        raise NotImplementedError("this store serves moving windows only")
+        raise NotImplementedError("this store supports only moving windows")
 
     def get_expiry(self, key: str) -> float:
-        raise NotImplementedError("this store serves moving windows only")
+        raise NotImplementedError("this store supports only moving windows")
 
 
 class Room:
-    """Limits something that clients occupy at once, for each principal and in all."""
+    """Limits concurrent use of a resource, both per principal and in total."""
 
     def __init__(
         self, each_max: int, all_max: int, what: str, nothing_done: str = NOTHING_TAKEN
     ) -> None:
-        """`what` names the thing in the refusal, which ends with `nothing_done`."""
+        """Create the limit. The error message names the resource as `what` and ends with
+        `nothing_done`.
+        """
         self._each_max = each_max
         self._all_max = all_max
         self._refusal = f"Too many {what}. {nothing_done}"
@@ -136,8 +148,9 @@ class Room:
 
     @contextmanager
     def of(self, principal: str, size: int) -> Iterator[None]:
-        """Occupy `size` more while the context is open. Raises `Refused(OVERLOADED)` if that is too much; a single
-        one is never too much."""
+        """Reserve `size` units for the duration of the context. Raises `Refused(OVERLOADED)` if
+        that exceeds a limit, unless it is the only reservation under that limit.
+        """
         mine = self._of.get(principal, 0)
         if (mine and mine + size > self._each_max) or (
             self._total and self._total + size > self._all_max
@@ -161,8 +174,7 @@ def _per_s(amount: int, namespace: str) -> RateLimitItem | None:
 
 
 class Quotas:
-    """The quotas of one server: requests and transactions per second of each principal and participant, and bounds
-    on what is under way at once."""
+    """The rate limits and concurrency limits of one server, per principal and per participant."""
 
     def __init__(
         self,
@@ -174,7 +186,9 @@ class Quotas:
         rules: RequestRules | None = None,
         leases: Leases | None = None,
     ) -> None:
-        """`nothing_done` ends each refusal: it says what has become of the request. `leases`: several gateways share these quotas."""
+        """Create the limits. `nothing_done` is appended to each error message to explain what
+        happened to the request. `leases` shares the rate limits with other servers.
+        """
         self._nothing_done = nothing_done
         self._limiter = MovingWindowRateLimiter(WindowStore(now_s, leases=leases))
         rules = rules or RequestRules()
@@ -192,36 +206,37 @@ class Quotas:
         self.waiting = Room(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
-            "submissions wait for their answer",
+            "submissions are waiting for a result",
             nothing_done,
         )
         self.under_way = Room(
             bounds.REQUESTS_PER_PRINCIPAL_MAX,
             bounds.CONNECTIONS_MAX,
-            "requests are under way",
+            "requests are in progress",
             nothing_done,
         )
-        """Requests that have no answer yet."""
+        """Requests that have not been answered yet."""
         self.reading = Room(
             bounds.READING_BYTES_PER_PRINCIPAL_MAX,
             bounds.READING_BYTES_MAX,
-            "request bodies are under way",
+            "request bodies are being processed",
             nothing_done,
         )
-        """Bytes of request bodies that are being read or answered."""
+        """Bytes of request bodies that are being read or processed."""
         self.answering = Room(
             bounds.ANSWERING_BYTES_PER_PRINCIPAL_MAX,
             bounds.ANSWERING_BYTES_MAX,
-            "answers wait to be read",
+            "responses are waiting to be read",
             nothing_done,
         )
-        """Bytes of answers that clients have not read yet."""
+        """Bytes of responses that clients have not read yet."""
 
     def take_request(
         self, principal: str, participant: ParticipantId | int | None = None, route: str = ""
     ) -> None:
-        """Count one request. Raises `Refused(QUOTA_SPENT)` if the principal, its bank, or the bank on this route has used
-        up its requests of the last second."""
+        """Count one request. Raises `Refused(QUOTA_SPENT)` if it exceeds the per-principal,
+        per-bank or per-route rate limit.
+        """
         if not self._limiter.hit(self._requests, principal):
             self._refuse(self._requests, "The quota")
         whose = principal if participant is None else f"bank {participant}"
@@ -234,8 +249,9 @@ class Quotas:
     async def admit_request(
         self, principal: str, participant: ParticipantId | int | None, route: str
     ) -> None:
-        """`take_request`, whose refusal comes after `REFUSED_S`: a client that asks again at once on each connection would
-        else cost the others more than what it is refused."""
+        """Count one request like `take_request`, but delay a refusal by `REFUSED_S`. Otherwise a
+        client that retries immediately on every connection would slow down the others.
+        """
         try:
             self.take_request(principal, participant, route)
         except Refused:
@@ -249,8 +265,9 @@ class Quotas:
         )
 
     def request_max(self, participant: ParticipantId | None) -> int:
-        """Return how many transactions one request may have: what both quotas allow in a second, since more would
-        never fit."""
+        """Return the maximum number of transactions per request. This is the lowest per-second
+        limit, because a larger request could never be accepted.
+        """
         quotas = (
             [self._transactions]
             if participant is None
@@ -261,20 +278,23 @@ class Quotas:
     def take_transactions(
         self, principal: str, participant: ParticipantId | None, count: int
     ) -> None:
-        """Count `count` transactions. Raises `Refused(QUOTA_SPENT)`, and counts none, if they exceed what the
-        principal or its participant may submit in a second. All principals of a participant share its quota; with
-        `participant` None only the principal's counts."""
+        """Count `count` transactions against the principal's limit and, if `participant` is set,
+        the limit shared by all its principals.
+
+        Raises `Refused(QUOTA_SPENT)` without counting any if either limit would be exceeded.
+        """
         wanted = self._of(principal, participant)
         for quota, key, whose in wanted:
             if not self._limiter.test(quota, key, cost=count):
                 self._refuse(quota, whose, "transactions")
         for quota, key, whose in wanted:
-            if not self._limiter.hit(quota, key, cost=count):  # other gateways have spent it
+            if not self._limiter.hit(quota, key, cost=count):  # used up on other servers
                 self._refuse(quota, whose, "transactions")
 
     def take_some(self, principal: str, participant: ParticipantId | None, count: int) -> int:
-        """Count as many of `count` transactions as fit now, and return their number. Raises `Refused(QUOTA_SPENT)`
-        if none fits."""
+        """Count as many of `count` transactions as the rate limits allow and return that number.
+        Raises `Refused(QUOTA_SPENT)` if none is allowed.
+        """
         left = [
             self._limiter.get_window_stats(quota, key).remaining
             for quota, key, _ in self._of(principal, participant)
@@ -284,7 +304,9 @@ class Quotas:
         return taken
 
     def take_looks(self, principal: str, count: int) -> int:
-        """Return how many of `count` refused transactions may be looked up on the ledger now, and count them."""
+        """Reserve ledger lookups for up to `count` refused transactions and return how many were
+        granted.
+        """
         left = self._limiter.get_window_stats(self._looks, principal).remaining
         taken = min(count, left)
         if taken:
@@ -294,7 +316,7 @@ class Quotas:
     def _of(
         self, principal: str, participant: ParticipantId | None
     ) -> list[tuple[RateLimitItem, str, str]]:
-        """Return each quota that applies: (quota, its key, its name for a refusal)."""
+        """Return the applicable transaction limits as (limit, key, name for error messages)."""
         found: list[tuple[RateLimitItem, str, str]] = [(self._transactions, principal, "The quota")]
         if participant is not None:
             found.append((self._participants, str(participant), "The participant's quota"))

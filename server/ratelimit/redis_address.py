@@ -1,7 +1,8 @@
-"""Where a Redis is, from the URL in a configuration: `redis://HOST:PORT/DB`, or `rediss://` under TLS.
+"""Parses Redis URLs from the configuration: `redis://HOST:PORT/DB`, or `rediss://` for TLS.
 
-Secrets stand in files that the URL names: `?password_file=FILE&ca_file=FILE&cert_file=FILE&key_file=FILE`, relative to the configuration.
-No sentence repeats the URL, which may have a password of its own.
+Secrets are stored in files named by the query parameters `password_file`, `ca_file`, `cert_file`
+and `key_file`, relative to the configuration file. Error messages never quote the URL, because it
+may contain a password.
 """
 
 from collections.abc import Mapping
@@ -17,13 +18,13 @@ if TYPE_CHECKING:
     from redis import Redis
 
 ANSWER_S: Final = 0.05
-"""How long anybody waits for Redis: its answers take a fraction of a millisecond."""
+"""Response timeout. Redis normally responds in under a millisecond."""
 CONNECT_S: Final = 0.25
-"""The same for a new connection, with its TLS handshake."""
+"""Connection timeout, including the TLS handshake."""
 
 
 def _need() -> str:
-    return f"Redis needs a package that is not installed: {pip_install('cache')}"
+    return f"Redis support is not installed: {pip_install('cache')}"
 
 
 _FILES: Final = ("password_file", "ca_file", "cert_file", "key_file")
@@ -31,7 +32,7 @@ _FILES: Final = ("password_file", "ca_file", "cert_file", "key_file")
 
 @dataclass(frozen=True, slots=True)
 class RedisAddress:
-    """One Redis, and how to speak to it."""
+    """The address and credentials of a Redis server."""
 
     host: str
     port: int
@@ -42,9 +43,9 @@ class RedisAddress:
     files: Mapping[str, Path] = field(default_factory=dict)
 
     def client(self, answer_s: float = ANSWER_S, connect_s: float = CONNECT_S) -> "Redis":
-        """Return a client that waits `connect_s` for a connection and `answer_s` for an answer, and tries nothing twice.
-
-        `OperationalError` if a file or the package is missing."""
+        """Return a Redis client with the given response and connection timeouts and no retries.
+        Raises `OperationalError` if a file or the redis package is missing.
+        """
         try:
             from redis import Redis
             from redis.backoff import NoBackoff
@@ -75,7 +76,7 @@ class RedisAddress:
     def _path(self, name: str) -> str | None:
         path = self.files.get(name)
         if path is not None and not path.is_file():
-            raise OperationalError(f"Redis: {name}: there is no file {path}")
+            raise OperationalError(f"Redis: {name}: file not found: {path}")
         return None if path is None else str(path)
 
     def _password(self) -> str | None:
@@ -85,12 +86,14 @@ class RedisAddress:
         try:
             return path.read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            why = getattr(error, "strerror", None) or "it is not text"
+            why = getattr(error, "strerror", None) or "not a text file"
             raise OperationalError(f"Redis: password_file: {path}: {why}") from None
 
 
 def redis_address(url: str, folder: Path) -> RedisAddress:
-    """Read a URL; its files are relative to `folder`. `OperationalError` says what is wrong with it."""
+    """Parse a Redis URL, resolving its file paths against `folder`. Raises `OperationalError` if it
+    is invalid.
+    """
     try:
         parts = urlsplit(url.strip())
         port, database = parts.port or 6379, int(parts.path.strip("/") or 0)
@@ -101,11 +104,14 @@ def redis_address(url: str, folder: Path) -> RedisAddress:
         raise OperationalError(_FORM)
     for name, value in query:
         if name not in _FILES or not value:
-            raise OperationalError(f"a Redis URL may name {', '.join(_FILES)}, not {name[:40]!r}")
+            raise OperationalError(
+                f"unknown or empty Redis URL option {name[:40]!r}; the options are "
+                f"{', '.join(_FILES)}"
+            )
     files = {name: folder / value for name, value in query}
     tls = parts.scheme == "rediss"
     if not tls and set(files) - {"password_file"}:
-        raise OperationalError("certificates are for rediss://, which is Redis under TLS")
+        raise OperationalError("certificate options require TLS: use a rediss:// URL")
     return RedisAddress(
         host=parts.hostname,
         port=port,
@@ -118,15 +124,19 @@ def redis_address(url: str, folder: Path) -> RedisAddress:
 
 
 def redis_faults() -> tuple[type[Exception], ...]:
-    """Return what a client may raise when its server is down, slow, full, read-only, or no Redis at all."""
+    """Return the exception types that a Redis client raises when the server is down, slow, full,
+    read-only or not Redis.
+    """
     from redis.exceptions import RedisError
 
     return RedisError, OSError, ValueError
 
 
 def fault_words(error: Exception) -> str:
-    """Return the kind of error and its first line, which Redis words without any entry."""
+    """Format a Redis error for logging as its type and first line, which contains no stored
+    data.
+    """
     return f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
 
 
-_FORM: Final = "the address of Redis is redis://HOST:PORT/DB, or rediss:// under TLS"
+_FORM: Final = "the Redis URL must be redis://HOST:PORT/DB, or rediss://HOST:PORT/DB for TLS"

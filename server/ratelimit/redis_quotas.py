@@ -1,8 +1,11 @@
-"""Counts quotas over several gateways: each takes a slice of a quota from Redis, and spends it by itself for some milliseconds.
+"""Shares rate limits between servers through Redis. Each server leases a slice of a quota and
+spends it locally.
 
-So a busy client costs a round trip for each slice, not for each request. Slices grow with the client's speed, up to a twentieth of its quota.
-All gateways together take no more than the quota in any second, and spend a slice up to `LEASE_S` later. While Redis is away, each counts by
-itself. Redis counts with the moving window of the package `limits`, which is exact; its sliding window only estimates.
+A busy client therefore costs one round trip per slice instead of one per request. Slices grow with
+the client's rate, up to a twentieth of its quota. Together, the servers lease at most the quota in
+any second, and may spend a slice up to `LEASE_S` later. While Redis is unavailable, each server
+counts locally. Counting uses the exact moving window of the `limits` package, because its sliding
+window is only an estimate.
 """
 
 import time
@@ -20,25 +23,27 @@ from tallystick.server import bounds
 from tallystick.server.ratelimit.redis_address import RedisAddress, fault_words, redis_faults
 
 LEASE_S: Final = 0.1
-"""After which the rest of a slice is void: whoever has stopped asking must not hold it."""
+"""Lifetime of a slice, so that an idle server does not hold on to unused quota."""
 SHUT_S: Final = 0.02
-"""How long a spent quota is not asked for again: refusals must cost little."""
+"""Time before Redis is asked again about an exhausted quota. This keeps refusals cheap."""
 SLICES: Final = 20
-"""The largest slice is this part of a quota."""
+"""A slice is at most the quota divided by this number."""
 ANSWER_S: Final = 0.02
-"""How long a request may wait for Redis. Afterwards nobody does, until it answers again."""
+"""Redis response timeout. After a timeout, requests bypass Redis until it responds again."""
 AGAIN_S: Final = 1.0
 TRIAL: Final = "trial"
-"""A quota of nobody's, by which Redis is tried."""
+"""Key of a dummy quota that is used to probe Redis."""
 
 log = structlog.get_logger("tallystick.api")
 
 
 class Counter(Protocol):
-    """What all gateways have admitted."""
+    """A usage counter shared by all servers."""
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool | None:
-        """Count `amount` if the window then holds at most `limit`, and return whether it does; None: nobody can say now."""
+        """Record `amount` if the window's total stays within `limit`, and return whether it was
+        recorded. Return None if the counter is unavailable.
+        """
         ...
 
 
@@ -46,15 +51,17 @@ class Counter(Protocol):
 class _Slice:
     left: int = 0
     void_s: float = 0.0
-    """When what is left becomes void."""
+    """The time at which the remainder of the slice expires."""
     size: int = 1
-    """Of the next one."""
+    """Size of the next slice to request."""
     shut_s: float = 0.0
-    """Until when the quota counts as spent."""
+    """The time until which the quota is treated as exhausted."""
 
 
 class Leases:
-    """The slices that one gateway has, at most `keys_max`; the one that has been idle longest is dropped first."""
+    """The quota slices leased by this server, for up to `keys_max` keys. The least recently used
+    key is evicted first.
+    """
 
     def __init__(
         self,
@@ -68,7 +75,7 @@ class Leases:
         self._slices: OrderedDict[str, _Slice] = OrderedDict()
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool:
-        """Spend `amount` of a quota. False if the gateways have spent it all."""
+        """Spend `amount` of a shared quota. Return False if it is exhausted."""
         now = self._now_s()
         mine = self._slices.setdefault(key, _Slice())
         self._slices.move_to_end(key)
@@ -96,19 +103,24 @@ class Leases:
 
 
 def sharing_gauge(registry: CollectorRegistry) -> Gauge:
-    """Return the metric that says whether this gateway counts with others now."""
+    """Create the gauge that reports whether this server's rate limits are currently shared."""
     return Gauge(
         "tallystick_limits_shared",
-        "1 while gateways count their limits together; 0 while each counts by itself, for want of their Redis.",
+        "1 while rate limits are shared through Redis; 0 while Redis is unavailable and this "
+        "server counts locally.",
         registry=registry,
     )
 
 
 class RedisCounter:
-    """The count in Redis. A thread connects and waits for it to come back; requests only use a connection that works."""
+    """A shared usage counter in Redis. A background thread connects and reconnects, so requests
+    never wait for an unavailable server.
+    """
 
     def __init__(self, address: RedisAddress, about: str) -> None:
-        """`about`: what the quotas belong to, such as a network: others in the same Redis do not count."""
+        """Create the counter. `about` is a key namespace, such as the chain id, that separates it
+        from other users of the same Redis.
+        """
         self._redis = address.client(answer_s=ANSWER_S)
         self._windows = RedisStorage(
             "redis://",
@@ -123,7 +135,7 @@ class RedisCounter:
 
     @property
     def is_there(self) -> bool:
-        """Whether Redis counted when it was last asked to."""
+        """Whether the most recent Redis operation succeeded."""
         return self._there
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool | None:
@@ -140,7 +152,8 @@ class RedisCounter:
         told = False
         while self._away.wait():
             try:
-                # PING would succeed where writes are refused: in a full Redis, in a replica, for a user without the right.
+                # Probe with a write: PING succeeds even if Redis is full, is a replica or denies
+                # writes to this user.
                 self._windows.acquire_entry(TRIAL, 1, 1, 1)
             except self._faults as error:
                 if not told:

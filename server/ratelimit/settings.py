@@ -1,5 +1,6 @@
-"""The settings of limits that gateways may share, as node.toml and books.toml have them alike: `limits_store`, `bank_requests_per_s`,
-`route_requests_per_s`."""
+"""Parses the rate limit settings common to node.toml and books.toml: `limits_store`,
+`bank_requests_per_s` and `route_requests_per_s`.
+"""
 
 import time
 from collections.abc import Collection, Mapping
@@ -18,7 +19,7 @@ PER_S_MAX: Final = 1_000_000
 
 
 class LimitSettings(Protocol):
-    """What node.toml and books.toml have alike."""
+    """The rate limit settings common to node.toml and books.toml."""
 
     @property
     def limits_store(self) -> str: ...
@@ -37,13 +38,17 @@ def limits_of(
     known: Collection[str] = (),
     registry: CollectorRegistry | None = None,
 ) -> "Limits":
-    """Return the limits of one gateway. `folder`: what files are relative to; `known`: names of its routes, empty: any name is taken;
-    `registry`: where its metrics show whether limits are shared.
-    `OperationalError` names the setting that is wrong."""
+    """Build a server's rate limits from its settings.
+
+    File paths are relative to `folder`. `known` lists the valid route names; if it is empty, any
+    name is accepted. `registry` receives the gauge that reports whether limits are shared. Raises
+    `OperationalError` naming the invalid setting.
+    """
     routes = routes_in(settings.route_requests_per_s)
     if known and (strange := sorted(routes.keys() - set(known))):
         raise OperationalError(
-            f"route_requests_per_s: there is no route {strange[0]!r} here, only {', '.join(sorted(known))}"
+            f"route_requests_per_s: unknown route {strange[0]!r}; the routes are "
+            f"{', '.join(sorted(known))}"
         )
     rules = RequestRules(settings.bank_requests_per_s, routes)
     if not settings.limits_store:
@@ -59,14 +64,16 @@ def limits_of(
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What `Quotas` takes beside the quotas of each principal."""
+    """The per-bank, per-route and shared limits that `Quotas` applies on top of the per-principal
+    limits.
+    """
 
     rules: RequestRules
     leases: Leases | None
 
 
 def routes_in(text: str) -> Mapping[str, int]:
-    """Read `statement=5, history=100`."""
+    """Parse per-route rate limits such as `statement=5, history=100`."""
     found: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         route, _, number = (word.strip() for word in part.partition("="))

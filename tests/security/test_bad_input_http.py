@@ -315,7 +315,7 @@ def test_a_full_node_refuses_bulk_before_it_reads_it(stage: Stage, target: Targe
     try:
         reply = target.edge.post(body, target.token, MSGPACK)
         assert (reply.status, reply.code) == (429, "OVERLOADED")
-        assert "Nothing was taken from this request" in reply.document["detail"]
+        assert "Nothing in this request was accepted" in reply.document["detail"]
         assert int(reply.headers["retry-after"]) >= 1
         assert len(stage.node.seen) == handed_in
         assert target.edge.submit(target.token, good(target, 703)).status == 200
@@ -384,7 +384,7 @@ def test_a_full_node_answers_429_and_speaks_of_this_request_alone(
     ):
         assert (reply.status, reply.code) == (429, reason.code)
         assert reply.headers["retry-after"] == "1"
-        assert "Nothing was taken from this request" in reply.document["detail"]
+        assert "Nothing in this request was accepted" in reply.document["detail"]
         assert reply.document["retryable"] is True
     mixed = stage.edge.submit(target.token, *raws)
     assert mixed.status == 200
@@ -416,7 +416,7 @@ def test_a_node_that_stops_in_the_middle_says_that_the_outcome_is_open(
         stage.node.refusal = None
     assert (reply.status, reply.code) == (503, "UNAVAILABLE")
     assert b"secret" not in reply.body
-    assert "open" in reply.document["detail"]
+    assert "outcome is unknown" in reply.document["detail"]
 
 
 def test_our_own_failure_is_a_500_that_tells_nothing(stage: Stage, target: Target) -> None:
@@ -551,7 +551,7 @@ def test_ready_means_caught_up_with_a_quorum_and_not_halted(tmp_path: Path) -> N
     with Stage(tmp_path) as stage:
         assert stage.edge.call("GET", "/readyz").status == 200
         for changes, word in (
-            ({"block_time_ms": NOW_MS - 10_001}, "newest block"),
+            ({"block_time_ms": NOW_MS - 10_001}, "latest block"),
             ({"peers_up": (1,)}, "2 of 4 members"),
             ({"halted": "fsync failed"}, "halted"),
         ):

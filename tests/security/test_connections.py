@@ -122,16 +122,24 @@ SECRET = b"a" * 9_000
     [
         (HEAD + b"Cookie: " + SECRET + b"\r\n\r\n", 400, "longer than 8190 bytes"),
         (b"GET /" + SECRET + b" HTTP/1.1\r\nHost: x\r\n\r\n", 400, "longer than 8190 bytes"),
-        (HEAD + b"".join(b"X-%d: a\r\n" % n for n in range(2_000)) + b"\r\n", 400, "no HTTP/1.1"),
-        (HEAD + b"Bad Header: x\r\n\r\n", 400, "no HTTP/1.1"),
-        (b"\x16\x03\x01\r\n\r\n", 400, "no HTTP/1.1"),
+        (
+            HEAD + b"".join(b"X-%d: a\r\n" % n for n in range(2_000)) + b"\r\n",
+            400,
+            "not valid HTTP/1.1",
+        ),
+        (HEAD + b"Bad Header: x\r\n\r\n", 400, "not valid HTTP/1.1"),
+        (b"\x16\x03\x01\r\n\r\n", 400, "not valid HTTP/1.1"),
         (HEAD + b"Connection: close\r\nExpect: a miracle\r\n\r\n", 417, "Expectation Failed"),
         (
             b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: y\r\n\r\n",
             417,
             "Expectation",
         ),
-        (b"PUT /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", 405, "other methods"),
+        (
+            b"PUT /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+            405,
+            "does not support the request method",
+        ),
         (b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", 404, "no such path"),
     ],
 )

@@ -87,7 +87,7 @@ def test_a_principal_whose_certificate_comes_later_gets_in_once_it_is_there(stag
 def test_a_node_does_not_start_with_a_file_that_cannot_be_used(stage: Stage) -> None:
     for jwks, principals, word in (
         (stage.principals, None, "principals.toml: "),
-        (None, stage.jwks, "jwks.json: is not TOML"),
+        (None, stage.jwks, "jwks.json: is not valid TOML"),
         (stage.jwks.with_name("none"), None, "No such file"),
     ):
         registry = type(stage.parts.registry)()

@@ -113,21 +113,21 @@ def test_no_key_verifies_another_algorithm_than_its_own() -> None:
             if KEY_OF.get(named) is key:
                 continue
             text = message({"alg": named, "kid": str(key.key_type)})
-            with pytest.raises(Refused, match="alg is not"):
+            with pytest.raises(Refused, match="alg must be"):
                 subject(f"{text}.{part(sign(text, algorithm))}")
 
 
 def test_a_key_that_names_its_algorithm_takes_that_alone() -> None:
     only = public(RSA, kid="RSA", alg="PS256")
     assert subject(token("PS256"), only) == "token:t"
-    with pytest.raises(Refused, match="alg is not PS256"):
+    with pytest.raises(Refused, match="alg must be PS256"):
         subject(token("RS256"), only)
 
 
 def test_a_signature_of_the_other_rsa_scheme_is_none() -> None:
     for named, made in (("RS256", "PS256"), ("PS256", "RS256")):
         text = message({"alg": named, "kid": "RSA"})
-        with pytest.raises(Refused, match="is not by this network"):
+        with pytest.raises(Refused, match="signature is invalid"):
             subject(f"{text}.{part(sign(text, made))}")
 
 
@@ -135,7 +135,7 @@ def test_a_public_key_is_no_secret_of_an_hmac() -> None:
     for key in (EC, RSA):
         text = message({"alg": "HS256", "kid": str(key.key_type)})
         mac = hmac.digest(key.as_pem(private=False), text.encode(), hashlib.sha256)
-        with pytest.raises(Refused, match="alg is not"):
+        with pytest.raises(Refused, match="alg must be"):
             subject(f"{text}.{part(mac)}")
 
 
@@ -181,7 +181,7 @@ def test_odd_signatures_are_refused(algorithm: str) -> None:
     keys = load_jwks(jwks(*ENTRIES))
     assert verified_payload(f"{text}.{part(genuine)}", keys)
     for change in (ODD | (ODD_ES256 if algorithm == "ES256" else {})).values():
-        with pytest.raises(Refused, match="is not by this network"):
+        with pytest.raises(Refused, match="signature is invalid"):
             verified_payload(f"{text}.{part(change(genuine))}", keys)
 
 
@@ -198,11 +198,14 @@ def test_odd_signatures_are_refused(algorithm: str) -> None:
         ([{"kty": "oct", "k": "AAAA", "kid": "s"}], "private key"),
         ([public(EC, kid="a", y=EC.as_dict()["x"])], "key 0"),
         ([public(EC, kid="a", x=None)], "key 0"),
-        ([public(EC, kid="a", alg="ES384")], "no key in it verifies tokens: key 0 is for ES384"),
-        ([public(EC, kid="a", use="enc")], "not for signatures"),
+        (
+            [public(EC, kid="a", alg="ES384")],
+            "no key that can verify tokens: key 0 uses the unsupported algorithm ES384",
+        ),
+        ([public(EC, kid="a", use="enc")], "not a signing key"),
         ([public(EC, kid="a", key_ops="verify")], "key_ops"),
-        ([{}], "no key in it"),
-        (["p"], "not an object"),
+        ([{}], "no key that can verify"),
+        (["p"], "must be a JSON object"),
         ([public(EC, kid=f"k{n}") for n in range(65)], "1 to 64 keys"),
     ],
 )

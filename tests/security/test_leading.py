@@ -149,7 +149,7 @@ def test_a_customer_of_the_governor_gets_no_readiness_signature(stage: Stage) ->
 def test_a_release_that_does_not_know_a_level_says_what_to_install(stage: Stage) -> None:
     token = stage.issuer.token("operate")
     reply = stage.edge.call("POST", f"/v1/operations/ready?level={NEWEST + 1}", token=token)
-    assert (reply.code, "install a newer release" in reply.document["detail"]) == (
+    assert (reply.code, "Install a newer version" in reply.document["detail"]) == (
         "WRONG_LEVEL",
         True,
     )

@@ -80,7 +80,7 @@ def test_among_new_ones_each_is_told_as_it_stands(stage: Stage) -> None:
     ]
     assert (
         reply.document["results"][2]["detail"]
-        == "The quota has been exceeded. Hand in the same bytes again."
+        == "The rate limit was exceeded. Submit the same bytes again."
     )
 
 
@@ -96,7 +96,7 @@ def test_looking_up_has_a_quota_of_its_own(stage: Stage) -> None:
     spend_quota(stage, token)
     replies = [stage.edge.submit(token, stage.settled) for _ in range(QUOTA + 1)]
     assert [reply.status for reply in replies] == [200] * QUOTA + [429]
-    assert "Nothing was taken from this request" in replies[-1].document["detail"]
+    assert "Nothing in this request was accepted" in replies[-1].document["detail"]
 
 
 def test_a_request_that_no_quota_ever_lets_pass_is_refused_for_good_with_the_limit(

@@ -82,14 +82,14 @@ async def test_a_route_without_a_declared_row_stops_the_start(tmp_path: Path) ->
 
     stage.app.router.add_get("/v1/backdoor", hello, allow_head=False)
     server = ApiServer(stage.app, stage.context)
-    with pytest.raises(InvariantError, match="a route without a declared row"):
+    with pytest.raises(InvariantError, match="missing from the route table"):
         await server.start("127.0.0.1", 0)
     await server.stop()
 
 
 def test_a_row_without_a_handler_stops_the_start(tmp_path: Path) -> None:
     handlers = {name: handler for name, handler in HANDLERS.items() if name != "account"}
-    with pytest.raises(InvariantError, match="a row without a handler"):
+    with pytest.raises(InvariantError, match="has no handler"):
         make_app(Stage(tmp_path).parts, ROUTES, handlers)
 
 

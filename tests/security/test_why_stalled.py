@@ -13,7 +13,7 @@ from tallystick.node.api.status_handlers import missing_for_ready
 from tests.security.stage import NOW_MS, Stage
 
 STUCK = Waiting(
-    Phase.COMMITS, (NodeId(1), NodeId(3)), 1, NOW_MS - 4_000, 8, "COMMIT votes of members 1, 3"
+    Phase.COMMITS, (NodeId(1), NodeId(3)), 1, NOW_MS - 4_000, 8, "COMMIT votes from members 1, 3"
 )
 
 
@@ -39,10 +39,10 @@ def test_a_stall_names_members_phase_moment_view_and_the_way_out(stage: Stage) -
     assert [member["id"] for member in told["awaited"]] == [1, 3]
     assert [member["up"] for member in told["awaited"]] == [True, False]
     assert told["awaited"][1]["down_since_ms"] == NOW_MS - 5_000
-    assert told["unblocks"] == "COMMIT votes of members 1, 3"
+    assert told["unblocks"] == "COMMIT votes from members 1, 3"
     assert told["sentence"] == (
-        "For 4000 ms height 8 waits in view 3 for a commit vote of one of bank-b, bank-d. "
-        "The last final block is 7, 0 ms old."
+        "Height 8 has been waiting for 4000 ms in view 3 for a commit vote from one of bank-b, bank-d. "
+        "The last final block is 7 (0 ms old)."
     )
 
 
@@ -53,7 +53,7 @@ def test_a_raft_network_is_told_its_term(stage: Stage) -> None:
 def test_when_nothing_is_stalled_it_says_so_with_the_last_final_block(stage: Stage) -> None:
     told = asked(stage, block_time_ms=NOW_MS - 250)
     assert told["stalled"] is False
-    assert told["sentence"] == "Nothing is stalled. The last final block is 1, 250 ms old."
+    assert told["sentence"] == "Nothing is stalled. The last final block is 1 (250 ms old)."
     assert (told["last_final_height"], told["last_final_age_ms"]) == (1, 250)
 
 
@@ -105,4 +105,6 @@ def test_a_node_that_does_not_vote_is_not_ready_however_many_members_it_sees(sta
     )
     reply = stage.edge.call("GET", "/readyz")
     assert reply.status == 503
-    assert reply.document["missing"] == ["node 501 does not vote in epoch 0: it takes no work"]
+    assert reply.document["missing"] == [
+        "node 501 is not a validator in epoch 0 and accepts no transactions"
+    ]

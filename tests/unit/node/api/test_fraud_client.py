@@ -242,7 +242,7 @@ async def test_a_service_that_fails_costs_the_payment_its_score_and_nothing_else
     ("said", "answer", "why"),
     [
         (replace(SCORE, account=b"c" * 20), "final", "does not have the role `score`"),
-        (replace(SCORE, subject=int(Subject.SCREENING)), "final", "something else than scores"),
+        (replace(SCORE, subject=int(Subject.SCREENING)), "final", "is not a score"),
         (SCORE, "refused", "refused: WRONG_KEYS"),
         (SCORE, "received", "not ordered within 2 s"),
         (None, "final", "503: it reads the past"),

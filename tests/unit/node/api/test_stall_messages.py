@@ -21,17 +21,17 @@ def said(phase: Phase, needed: int, *awaited: int) -> str:
         (Phase.CONNECTIONS, 2, (1, 2, 3), "connections to two of bank-b, bank-c, bank-d"),
         (Phase.CONNECTIONS, 2, (2, 3), "connections to bank-c and bank-d"),
         (Phase.CONNECTIONS, 1, (3,), "a connection to bank-d"),
-        (Phase.COMMITS, 1, (2, 3), "a commit vote of one of bank-c, bank-d"),
-        (Phase.PREPARES, 3, (1, 2, 3), "prepare votes of bank-b, bank-c and bank-d"),
-        (Phase.VIEW_CHANGES, 1, (3,), "a view-change message of bank-d"),
-        (Phase.PROPOSAL, 1, (0,), "a proposal of bank-a"),
-        (Phase.TIP, 1, (1, 2), "the block of the view's tip from one of bank-b, bank-c"),
+        (Phase.COMMITS, 1, (2, 3), "a commit vote from one of bank-c, bank-d"),
+        (Phase.PREPARES, 3, (1, 2, 3), "prepare votes from bank-b, bank-c and bank-d"),
+        (Phase.VIEW_CHANGES, 1, (3,), "a view-change message from bank-d"),
+        (Phase.PROPOSAL, 1, (0,), "a proposal from bank-a"),
+        (Phase.TIP, 1, (1, 2), "the view's latest block from one of bank-b, bank-c"),
         (Phase.LEADER, 1, (1, 2), "one of bank-b, bank-c to become the leader"),
-        (Phase.ELECTION_VOTES, 1, (1, 2), "a vote of one of bank-b, bank-c in an election"),
-        (Phase.ROLLBACK_CHECK, 2, (1, 2, 3), "answers of two of bank-b, bank-c, bank-d about what this node's key has signed"),
-        (Phase.CATCH_UP, 0, (), "final blocks from any member"),
-        (Phase.BODIES, 1, (9,), "bodies of transactions from member 9"),
-        (Phase.JUDGEMENT, 1, (1,), "bank-b to judge the proposed block"),
+        (Phase.ELECTION_VOTES, 1, (1, 2), "an election vote from one of bank-b, bank-c"),
+        (Phase.ROLLBACK_CHECK, 2, (1, 2, 3), "responses from two of bank-b, bank-c, bank-d about what this node's key has signed"),
+        (Phase.CATCH_UP, 0, (), "final blocks from any validator"),
+        (Phase.BODIES, 1, (9,), "transaction bodies from validator 9"),
+        (Phase.JUDGEMENT, 1, (1,), "bank-b to validate the proposed block"),
         (Phase.CLOCK, 1, (0,), "the proposed block's time, which is ahead of this node's clock"),
         (Phase.DISK, 1, (0,), "the disk of bank-a"),
         (Phase.PEOPLE, 0, (), "people: read the log"),
@@ -56,4 +56,4 @@ def test_every_phase_names_who_is_awaited_or_says_what_people_do(phase: Phase, n
 def test_many_are_counted_in_digits() -> None:
     names = {number: f"m{number}" for number in range(20)}
     waiting = Waiting(Phase.COMMITS, tuple(map(NodeId, range(20))), 13, 0, 8, "")
-    assert wanted(waiting, names).startswith("commit votes of 13 of m0, m1")
+    assert wanted(waiting, names).startswith("commit votes from 13 of m0, m1")

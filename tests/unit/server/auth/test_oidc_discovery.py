@@ -171,7 +171,7 @@ async def test_an_issuer_that_is_named_while_the_server_runs_counts_and_one_that
         issuer.entry().replace(issuer.url, "https://127.0.0.1:1")
     )
     await found.look()
-    with pytest.raises(Refused, match="key is not one of the issuer's"):
+    with pytest.raises(Refused, match="unknown key"):
         found.tokens.principal(token)
 
 
@@ -187,7 +187,7 @@ async def test_a_clock_that_is_off_is_told_once(issuer: FakeIssuer, tmp_path: Pa
     assert len(told) == 1
     assert told[0]["ahead_s"] < -3600
     assert found.tokens is not None
-    with pytest.raises(Refused, match="seconds ago by this server's clock"):
+    with pytest.raises(Refused, match="seconds ago, according to this server's clock"):
         found.tokens.principal(good(issuer, exp=NOW_MS // 1000 - 3600))
 
 
@@ -208,7 +208,7 @@ async def test_an_issuer_speaks_for_its_own_bank_and_gives_only_what_it_may(
     assert found.tokens is not None
     everything = good(issuer, scope="operate read:all read:own", participant="2")
     assert found.tokens.principal(everything).scopes == {Scope.READ_OWN}
-    with pytest.raises(Refused, match="may speak for 2 alone"):
+    with pytest.raises(Refused, match="only for participant 2"):
         found.tokens.principal(good(issuer, participant=3))
 
 
@@ -235,7 +235,7 @@ async def test_issuers_that_write_scopes_and_audience_in_their_own_way_are_under
         assert found.tokens.principal(good(issuer, **its, **said)).scopes == {Scope.SUBMIT}
     app = found.tokens.principal(good(issuer, **its, roles=["read:own", "read:all"]))
     assert app.scopes == {Scope.READ_OWN}, "what its issuer may not give permits nothing"
-    with pytest.raises(Refused, match="must write 5ad0-77 into aud"):
+    with pytest.raises(Refused, match="must include 5ad0-77 in the aud"):
         found.tokens.principal(good(issuer))
 
 
@@ -256,7 +256,7 @@ async def test_one_bank_s_issuer_cannot_sign_in_the_name_of_another(tmp_path: Pa
         for known in found.issuers.values():
             await known.look_again()
         assert found.tokens is not None
-        with pytest.raises(Refused, match="is not by this network"):
+        with pytest.raises(Refused, match="signature is invalid"):
             found.tokens.principal(good(theirs, iss=ours.url))  # both call their key "first"
 
 
@@ -267,7 +267,7 @@ async def test_a_missing_audience_is_named_with_what_to_do(
     await looked(found)
     assert found.tokens is not None
     for aud in (None, "account", ["account", "books"]):
-        with pytest.raises(Refused, match=f"must write {NETWORK} into aud .*audience mapper"):
+        with pytest.raises(Refused, match=f"must include {NETWORK} in the aud .*audience mapper"):
             found.tokens.principal(good(issuer, aud=aud))
 
 
@@ -283,7 +283,7 @@ async def test_a_bound_token_is_good_beside_its_certificate_alone(
     for other in (None, b"theirs"):
         with pytest.raises(Refused, match="bound to a client certificate"):
             found.tokens.principal(token, other)
-    with pytest.raises(Refused, match="bound to something else"):
+    with pytest.raises(Refused, match="cnf claim is not supported"):
         found.tokens.principal(good(issuer, cnf={"jkt": thumb}))
 
 
@@ -319,13 +319,13 @@ async def test_an_issuer_whose_certificate_nobody_named_is_not_believed(issuer: 
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        (("participant = 2", ""), "the number of the one bank"),
-        (('scopes = ["submit", "read:own"]', ""), "scopes must be of"),
-        (('"read:own"', '"everything"'), "scopes must be of"),
+        (("participant = 2", ""), "the number of the bank"),
+        (('scopes = ["submit", "read:own"]', ""), "scopes must be a"),
+        (('"read:own"', '"everything"'), "scopes must be a"),
         (("https://", "http://"), "must be an https"),
         (("participant = 2", "participant = 2\nauthorities = 1"), "unknown field authorities"),
-        (('"read:own"', '"read:accounts"'), 'wants participant = "any"'),
-        (("issuer-authority.crt", "none.crt"), "there is no file"),
+        (('"read:own"', '"read:accounts"'), 'requires participant = "any"'),
+        (("issuer-authority.crt", "none.crt"), "file not found"),
     ],
 )
 def test_a_list_with_a_fault_says_which(tmp_path: Path, change: tuple[str, str], why: str) -> None:

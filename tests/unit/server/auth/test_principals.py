@@ -48,13 +48,13 @@ def test_a_certificate_may_be_bound_to_single_accounts(tmp_path: Path, good: str
 @pytest.mark.parametrize(
     ("old", "new", "sentence"),
     [
-        ('name = "treasury"', "", "has no name"),
-        ('key_hash = "', 'key_hash = "00', "not that of its certificate"),
-        ('"read:own"', '"read:everything"', "scopes must be of"),
-        ('["submit", "read:own"]', '"submit"', "scopes must be of"),
+        ('name = "treasury"', "", "name is missing"),
+        ('key_hash = "', 'key_hash = "00', "does not match the certificate"),
+        ('"read:own"', '"read:everything"', "scopes must be a"),
+        ('["submit", "read:own"]', '"submit"', "scopes must be a"),
         ("participant = 2", 'participant = "2"', "participant must be a number"),
         ("participant = 2", "tier = 2", "unknown field tier"),
-        ('"read:own"', '"read:accounts"', "no list `accounts`"),
+        ('"read:own"', '"read:accounts"', "`accounts` must list"),
     ],
 )
 def test_a_wrong_line_is_named(

@@ -180,5 +180,7 @@ def test_a_mistyped_route_is_named_and_not_left_without_a_limit(tmp_path: Path) 
     known = {"statement", "history"}
     limits = limits_of(Written("statement=5"), tmp_path, 1, known)
     assert limits.rules.route_per_s == {"statement": 5}
-    with pytest.raises(OperationalError, match="no route 'statment' here, only history, statement"):
+    with pytest.raises(
+        OperationalError, match="unknown route 'statment'; the routes are history, statement"
+    ):
         limits_of(Written("history=9, statment=5"), tmp_path, 1, known)
