@@ -328,9 +328,9 @@ class Bulk:
         self, positions: Sequence[int], key: bytes, why: NotAccepted | Denied
     ) -> None:
         for position in positions:
-            believed = self._trackers[position].refused(key, why)
-            if believed is not None:
-                self._end(position, believed)
+            confirmed_error = self._trackers[position].refused(key, why)
+            if confirmed_error is not None:
+                self._end(position, confirmed_error)
 
     def _attempt_s(self) -> float:
         attempt_s = self._endpoints.patience.bulk_s

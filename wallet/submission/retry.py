@@ -333,9 +333,9 @@ class Retrying:
             self._endpoints.failed(endpoint, why.message, retry_after_s)
             return
         self._endpoints.well(endpoint)
-        believed = self._tracker.refused(key, why)
-        if believed is not None:
-            raise believed
+        confirmed_error = self._tracker.refused(key, why)
+        if confirmed_error is not None:
+            raise confirmed_error
 
     def _attempt_s(self, endpoint: Endpoint) -> float:
         attempt_s = self._endpoints.chance_s(endpoint, self._wait, self._asked)
