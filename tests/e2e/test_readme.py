@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from localnet.network import BOOKS, LocalNetwork
+from localnet.network import LocalNetwork
 
 README = Path(__file__).resolve().parent.parent.parent / "README.md"
 
@@ -32,12 +32,11 @@ def test_the_example_of_the_readme_runs_as_it_is_written(
     network: LocalNetwork, tmp_path: Path
 ) -> None:
     """In a folder where the network that `./scripts/demo --keep` leaves is the one of these tests."""
-    network.start(BOOKS)
-    network.wait_ready(BOOKS)
+    (shown,) = re.findall(r"```text\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
     script = tmp_path / "example.py"
     script.write_text(example())
-    for _ in range(2):  # whoever tries it once tries it twice
+    for _ in range(2):  # the second run returns the first outcome
         run = subprocess.run(
             [sys.executable, str(script)],
             cwd=tmp_path,
@@ -47,5 +46,5 @@ def test_the_example_of_the_readme_runs_as_it_is_written(
             timeout=60,
         )
         assert run.returncode == 0, run.stderr
-        assert run.stdout.startswith("order-1001 was paid: 12.50 USD from "), run.stdout
+        assert run.stdout == shown
     shutil.rmtree(tmp_path, ignore_errors=True)

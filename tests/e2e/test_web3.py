@@ -83,14 +83,12 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/guides/web3.md"])
+@pytest.mark.parametrize("page", ["docs/guides/web3.md"])
 def test_the_example_of_the_manual_runs_as_it_is_written(
     page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
 ) -> None:
     """In a folder where the network that `./scripts/demo --keep` leaves is the one of these tests."""
     found = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
-    if page == "README.md" and not found:
-        pytest.skip("the README has no example of web3.py")
     (example,) = found
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
     script = tmp_path / "example.py"
