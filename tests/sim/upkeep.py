@@ -45,7 +45,7 @@ class Pace:
                 (snapshot_download, "WAITED_MS_MAX", 2_000),
                 (pruner, "SEGMENT_BYTES", 5_000),
                 (pruner, "STEP_ROWS", 5),
-                (peer_client, "PATIENCE_SECONDS", self.patience_ms / 1_000),
+                (peer_client, "PEER_TIMEOUT_SECONDS", self.patience_ms / 1_000),
                 (peer_client, "GATHER_SECONDS", self.patience_ms / 5_000),
             ):
                 stack.enter_context(patch.object(module, name, value))

@@ -31,6 +31,6 @@ def files_of(stage):
     ],
 )
 def test_each_file_is_in_one_stage(words, left_out):
-    stages = [SCRIPT["BEHIND"], *SCRIPT["stages"](SCRIPT["_parser"]().parse_args(words))]
+    stages = [SCRIPT["BACKGROUND"], *SCRIPT["stages"](SCRIPT["_parser"]().parse_args(words))]
     wanted = set(files_below(["tests"])) - set(files_below(left_out))
     assert Counter(file for stage in stages for file in files_of(stage)) == Counter(wanted)

@@ -116,8 +116,8 @@ async def test_books_that_start_before_their_database_wait_for_it(server: Server
         waiting = asyncio.create_task(write_once_up(database, sql, "select 1"))
         while not told and not waiting.done():
             await asyncio.sleep(0.01)
+        server.start()  # before any assertion, because later tests share this server
         assert told[0]["event"] == "waiting for the database"
-        server.start()
         assert await waiting == [(1,)]
     await database.close()
 
