@@ -31,6 +31,7 @@ import pytest
 
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
+from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
@@ -90,7 +91,7 @@ class RunningNetwork:
         self.plan = NetworkPlan(
             folder, members=members, base_port=base_port, engine=engine, parameters=parameters
         )
-        found(self.plan, time.time_ns() // 1_000_000)
+        found(self.plan, unix_ms())
         self.file = NetworkFile.load(folder)
         self._nodes: dict[str, AssembledNode] = {}
         self._books: RunningBooks | None = None

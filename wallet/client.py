@@ -9,13 +9,13 @@ Further methods come from the mixins in `wallet._api`. Retries and bulk submissi
 """
 
 import secrets
-import time
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from pathlib import Path
 from types import TracebackType
 from typing import Self, TypeVar
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_hash
@@ -82,7 +82,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         *,
         certificate: tuple[Path, Path] | None = None,
         patience: Timeouts = PATIENCE,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         """Create a wallet without opening a connection. Most applications use `connect` instead.
 

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.output import error_text, fail, print_result
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -127,7 +128,7 @@ def init(
         engine=engine,
     )
     try:
-        founded = found(plan, time.time_ns() // 1_000_000)
+        founded = found(plan, unix_ms())
     except (OSError, OperationalError, KeyboardInterrupt) as error:
         _remove_made(folder)  # so that a retry finds the directory empty
         if isinstance(error, KeyboardInterrupt):

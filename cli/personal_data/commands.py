@@ -5,7 +5,6 @@ requests.
 import json
 import re
 import shlex
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -18,6 +17,7 @@ from tallystick.cli.books import Config, Json, books_install_hint
 from tallystick.cli.books_session import CommandError, erased_ids, run_with_books
 from tallystick.cli.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def erase(
     async def work(books: "Books", settings: "BooksConfig") -> None:
         found = await _find_person(books, person)
         if certificate is None:
-            books.keys.hold(found, hold, time.time_ns() // 1_000_000)
+            books.keys.hold(found, hold, unix_ms())
             said = (
                 f"this person may not be erased: {hold}"
                 if hold

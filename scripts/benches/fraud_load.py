@@ -11,6 +11,7 @@ import msgspec
 import uvloop
 
 from benches.load import Load, percentile, serve, take
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.server.process.supervisor import tune_collector
 
@@ -40,7 +41,7 @@ class ScoringLoad(Load):
         async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
 
             async def ask(raw: bytes) -> None:
-                began_s, question = time.perf_counter(), Question(time.time_ns() // 10**6, [raw])
+                began_s, question = time.perf_counter(), Question(unix_ms(), [raw])
                 async with session.post(
                     url + PATH, data=msgspec.msgpack.encode(question)
                 ) as answer:

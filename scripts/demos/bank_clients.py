@@ -18,6 +18,7 @@ import demos.day
 from demos.expected_balances import Row
 from localnet.bulk_client import NodeClient, keystore_signer, limits
 from localnet.network import BOOKS, LocalNetwork, ScriptError
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
@@ -140,7 +141,7 @@ class BankWallets:
                         tier=self._tier,
                         seed=hashlib.sha256(self._signers[name].key).digest()[:16],
                         id=named(name),
-                        now_ms=now_ms(),
+                        now_ms=unix_ms(),
                     )
                 )
                 for name in mine
@@ -165,7 +166,7 @@ class BankWallets:
                     amount=amount(row),
                     asset=row.asset,
                     id=named(row.id),
-                    now_ms=now_ms(),
+                    now_ms=unix_ms(),
                 )
             )
             for row in rows
@@ -208,7 +209,7 @@ class BankWallets:
                 amount=amount(row),
                 asset=row.asset,
                 id=named(row.id),
-                now_ms=now_ms(),
+                now_ms=unix_ms(),
                 payload_root=hashlib.sha256(row.remark.encode()).digest(),
             )
             self._signed[row.message] = self._sealed(wallet, transfer, self._signers[row.payer])
@@ -281,7 +282,3 @@ def amount(row: Row) -> str:
 def named(text: str) -> PaymentId:
     """Derive a 32-byte idempotency key from a name in the CSV file."""
     return PaymentId(hashlib.sha256(b"tallystick demo: " + text.encode()).digest())
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

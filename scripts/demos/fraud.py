@@ -32,6 +32,7 @@ from localnet.backdated_network import (
 from localnet.bulk_client import NodeClient, TransactionFactory, settle
 from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
 from tallystick.services.fraud.synthetic.normal_activity import ordinary
@@ -98,7 +99,7 @@ class FraudDemo:
 
     def found(self, folder: Path) -> LocalNetwork:
         """Create the network and fill its ledger with four weeks of payments."""
-        dice, begin_ms = Random(SEED), time.time_ns() // 1_000_000 - DAYS * DAY_MS - MINUTE_MS
+        dice, begin_ms = Random(SEED), unix_ms() - DAYS * DAY_MS - MINUTE_MS
         self.town = generate_town(dice, "demo", PEOPLE, DAYS)
         days = (ordinary(dice, self.town, day, begin_ms + day * DAY_MS) for day in range(DAYS))
         moves = sorted((move for day in days for move in day), key=lambda move: move.time_ms)

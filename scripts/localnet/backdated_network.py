@@ -7,7 +7,6 @@ a shutdown, and the books service indexes it from the first block.
 """
 
 import shutil
-import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
@@ -19,6 +18,7 @@ from typing import Final
 from localnet.bulk_client import TransactionFactory, keystore_signer
 from localnet.network import LocalNetwork, ScriptError, free_ports
 from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.common.clock import unix_ms
 from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
@@ -73,7 +73,7 @@ def create_backdated_network(folder: Path, days: int) -> None:
         for rule, times in ((1, 1), (4, 20))
     )
     plan = NetworkPlan(folder, 4, 4, free_ports(12), "tallystick", rules=rules)
-    found(plan, time.time_ns() // 1_000_000 - days * DAY_MS)
+    found(plan, unix_ms() - days * DAY_MS)
 
 
 def write_history(

@@ -7,7 +7,6 @@ its own cost does not distort the measurements.
 
 import json
 import ssl
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ import aiohttp
 import msgspec
 
 from localnet.network import LocalNetwork, ScriptError
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import BUNDLE, Outcome
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
@@ -236,7 +236,7 @@ class TransactionFactory:
         return self.sign(Payment(*envelope, creditor, asset, amount_minor, 0, ZERO), signer)
 
     def _deadline_ms(self) -> int:
-        return (self.now_ms or time.time_ns() // 1_000_000) + self._valid_for_ms
+        return (self.now_ms or unix_ms()) + self._valid_for_ms
 
 
 def limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:

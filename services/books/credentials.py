@@ -1,10 +1,10 @@
 """Sets up client authentication for the books service, which accepts the same clients as a node."""
 
-import time
 from pathlib import Path
 
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.clock import unix_ms
 from tallystick.server.http.credential_store import Credentials
 from tallystick.services.books.config import BooksConfig
 
@@ -21,12 +21,8 @@ def credentials_of(
         config.jwks,
         config.principals,
         str(chain),
-        now_ms,
+        unix_ms,
         registry,
         config.issuers,
         source.parent,
     )
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -10,6 +10,7 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
@@ -33,7 +34,7 @@ from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.cache.factory import open_memory
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.credentials import credentials_of, now_ms
+from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database, write_once_up
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.key_reconciliation import check_at_startup, prepare
@@ -123,7 +124,7 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
     sign_in = TokenSignIn(credentials.tokens, viewer_of)
     tokens, issuers = credentials.tokens, None
     if tokens is not None:
-        issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, now_ms)
+        issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, unix_ms)
     pays = Payments(network)
     add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
     server = ApiServer(app, context, bounds.CONNECTIONS_MAX)

@@ -11,7 +11,6 @@ The books service checks at startup and raises an alert. It never deletes anythi
 """
 
 import asyncio
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -19,6 +18,7 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection, select, update
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books import erasure
 from tallystick.services.books.authorship import conceal_plain_authors
@@ -123,7 +123,7 @@ async def _check(books: Books) -> list[str]:
         messages["scrub"] = (
             f"Deleted keys may still be on disk: {error}. Then run `tallystick people repair`."
         )
-    await books.database.keep(_update_alerts, messages, time.time_ns() // 1_000_000)
+    await books.database.keep(_update_alerts, messages, unix_ms())
     return list(messages.values())
 
 

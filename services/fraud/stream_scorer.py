@@ -14,6 +14,7 @@ from typing import Final
 
 import structlog
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import place_at
 from tallystick.services.books.read_snapshot import Books
@@ -108,7 +109,7 @@ class ScoringStream:
         while self._record.explain():  # noqa: ASYNC110  # whoever asks gets his turn in between
             await asyncio.sleep(0)
         health = self._health()
-        await self._books.database.write(write, self._record, health, time.time_ns() // 1_000_000)
+        await self._books.database.write(write, self._record, health, unix_ms())
         self._record.written()
         self._written_s = time.monotonic()
 

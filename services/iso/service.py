@@ -18,6 +18,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.common.address import HostPort
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
@@ -154,19 +155,19 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
             )
         registry = CollectorRegistry()
         ProcessMetrics(registry)
-        watch = Watch(registry, database, now_ms)
+        watch = Watch(registry, database, unix_ms)
         out, pain_002 = Folder(config.folder / "out"), config.order_status == "pain.002"
-        answers = Answers(database, vault, by, out, watch, now_ms, pain_002)
-        routing = Destinations(books, vault, bank, now_ms, by.agent, config.bank_codes)
+        answers = Answers(database, vault, by, out, watch, unix_ms, pain_002)
+        routing = Destinations(books, vault, bank, unix_ms, by.agent, config.bank_codes)
         handing = None if between is None else between.passing
         zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
         paying = Paying(ledger, database, routing, handing, bank, by, zone, give_up_ms)
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
         asking = Asking(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
-        parts = Parts(database, vault, paying, answers, asking, now_ms)
+        parts = Parts(database, vault, paying, answers, asking, unix_ms)
         working = Working(parts, config.open_after_s * 1_000)
-        intake = Intake(database, vault, now_ms, zone, ledger.claims.reused)
+        intake = Intake(database, vault, unix_ms, zone, ledger.claims.reused)
         await intake.begin()
         await answers.begin()
         inbox = Inbox(config.folder / "in", intake, answers, working.call)
@@ -190,7 +191,7 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         if notifier is not None:
             with suppress(OperationalError, Refused):  # it tries again, and says what is wrong
                 await notifier.start()
-        monitor = Monitor(database, wallet, working, holder, now_ms)
+        monitor = Monitor(database, wallet, working, holder, unix_ms)
         yield Hub(working, inbox, arriving, notifier, server, monitor)
 
 
@@ -251,7 +252,7 @@ async def _lease(
     holder = sha256(place).digest()
     banks = (each.id for each in wallet.network.genesis.participants if each.id != identity.bank)
     others = {wallet.terms.root_account(bank) for bank in banks}
-    await database.keep(store_ownership.acquire, identity, others, holder, now_ms())
+    await database.keep(store_ownership.acquire, identity, others, holder, unix_ms())
     try:
         yield identity.bank, holder
     finally:
@@ -317,7 +318,3 @@ def _only_one(folder: Path) -> Iterator[None]:
         raise OperationalError(f"another hub works with {folder}: end it first") from None
     finally:
         os.close(handle)
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

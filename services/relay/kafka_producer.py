@@ -24,6 +24,7 @@ from aiokafka.errors import (
 )
 from aiokafka.partitioner import murmur2
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.relay.broker_connection import (
     LastWarningHandler,
     close_kafka_client,
@@ -128,7 +129,7 @@ class KafkaTopic:
     async def _transaction(self, messages: Sequence[Message], position: Position) -> None:
         producer = self._producer
         await producer.begin_transaction()
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = unix_ms()
         sent = []
         for partition, batches in self._batches(messages, now_ms).items():
             sent += [

@@ -7,10 +7,11 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.iso import store
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.service import Hub, now_ms, open_hub
+from tallystick.services.iso.service import Hub, open_hub
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, document
 
@@ -32,7 +33,7 @@ class Running:
 
     async def work(self) -> list[str]:
         """Look at each open message once. Returns status and reason of the answers that have appeared, and takes them away."""
-        rows = await self.database.read(store.due, now_ms() + 3_600_000, 500)
+        rows = await self.database.read(store.due, unix_ms() + 3_600_000, 500)
         await self.hub.working._answer(rows)
         await self.hub.working.say_open(rows)
         self.said = [file.read_text() for file in self.out.glob("*.xml")]

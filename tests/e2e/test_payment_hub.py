@@ -16,11 +16,11 @@ from typer.testing import CliRunner
 from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork, tallystick
 from tallystick.__main__ import app
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso import duplicate_check, store
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.service import now_ms
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
@@ -91,9 +91,9 @@ async def test_what_was_paid_is_not_rejected_by_a_store_that_has_lost_it(net, of
 async def test_old_bytes_in_a_backup_do_not_reject_what_newer_ones_have_paid(net, office, uetr):
     async with running(office) as hub, net.wallet("bank-a") as bank:
         await hub.take(message(uetr))
-        (row,) = await hub.database.read(store.due, now_ms(), 500)
+        (row,) = await hub.database.read(store.due, unix_ms(), 500)
         envelope = tx_builder.envelope_of(
-            bank.terms, bank.account, row.key, now_ms() - 120_000, 1_000
+            bank.terms, bank.account, row.key, unix_ms() - 120_000, 1_000
         )
         overdue = bank.sign(
             Transfer(*envelope, creditor=net.account("bank-b"), asset="EUR", amount_minor=100)

@@ -7,12 +7,12 @@ node has a newer one.
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, TypeVar
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.state_records import ProvenRecord, key_of
 from tallystick.network.proofs.validator_set import MemberSet
@@ -125,7 +125,7 @@ class Reader:
         endpoints: Endpoints,
         checker: Checker,
         terms: Terms,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._endpoints = endpoints
         self._checker = checker

@@ -12,9 +12,10 @@ because another worker may have taken over the job.
 
 import secrets
 import threading
-import time
 from collections.abc import Callable
 from typing import Final
+
+from tallystick.common.clock import unix_ms
 
 RANDOM_BITS: Final = 22
 """Random bits in a nonce. With a millisecond timestamp in front, the nonce is below 2**63 and fits
@@ -28,7 +29,7 @@ _lock: Final = threading.Lock()
 _last = 0
 
 
-def new_number(now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> int:
+def new_number(now_ms: Callable[[], int] = unix_ms) -> int:
     """Return a unique nonce that is larger than any that this process has returned before."""
     global _last  # noqa: PLW0603  # all providers of a process share it
     drawn = (now_ms() << RANDOM_BITS) + secrets.randbelow(1 << RANDOM_BITS)

@@ -1,6 +1,5 @@
 """Dependencies shared by the API handlers: the database, the clock and the settings."""
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -10,6 +9,7 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PRINCIPAL
@@ -26,10 +26,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 @dataclass(frozen=True, slots=True)
 class BooksParts:
     """The dependencies of one API server, stored in the application under `BOOKS`."""
@@ -40,7 +36,7 @@ class BooksParts:
     zone: ZoneInfo = UTC
     """The network's time zone, which determines when each day starts."""
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
-    now_ms: Callable[[], int] = _now_ms
+    now_ms: Callable[[], int] = unix_ms
     ready_lag_ms: int = 10_000
     """Maximum age of the latest indexed block at which the service counts as caught up."""
     quiet_s: float = bounds.STREAM_QUIET_S

@@ -11,6 +11,7 @@ from aiohttp import web
 from pydantic import BaseModel, ValidationError
 from sqlalchemy import Connection
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_details import id_of
 from tallystick.network.wire.errors import Refused
@@ -128,7 +129,7 @@ async def test_webhook(request: web.Request) -> web.Response:
     webhook = await ask(
         request, lambda look: subscriptions.one(look.connection, keys, viewer, number)
     )
-    now = moment(time.time_ns() // 1_000_000)
+    now = moment(unix_ms())
     body = json.dumps({"type": "test", **now, "data": {}}).encode()
     sent = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
     return _answer(schemas.Tested(arrived=not sent.why, why=sent.why))
@@ -161,7 +162,7 @@ async def undelivered(request: web.Request) -> web.Response:
 
 async def send_again(request: web.Request) -> web.Response:
     """Schedule all of a webhook's undelivered events for immediate redelivery."""
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = unix_ms()
     count = await _keep(
         request, subscriptions.send_again, viewer_in(request), _number(request), now_ms
     )

@@ -16,6 +16,7 @@ import structlog
 from sqlalchemy import Connection
 from sqlalchemy.exc import SQLAlchemyError
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused, present
@@ -132,7 +133,7 @@ class Follower:
         genesis: Genesis,
         source: Source,
         database: Database,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._genesis = genesis
         self._source = source

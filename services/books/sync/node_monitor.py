@@ -5,12 +5,12 @@ validator may appear in none.
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 import structlog
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database import Database
@@ -76,7 +76,7 @@ class NodeWatching:
         self,
         database: Database,
         statuses: Statuses,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
         self._statuses = statuses

@@ -5,12 +5,12 @@ tracks the accounts and stores the proofs.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
 import structlog
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.account_proofs import due, keep_proof
@@ -38,7 +38,7 @@ class ProofKeeping:
         self,
         database: Database,
         records: Records,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
         self._records = records

@@ -7,7 +7,6 @@ verifies the proofs.
 """
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -15,6 +14,7 @@ import structlog
 from sqlalchemy import select
 from sqlalchemy.exc import SQLAlchemyError
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.queries.account_history import balances
 from tallystick.services.books.read_snapshot import Books, Look
@@ -50,7 +50,7 @@ class Comparing:
         self,
         books: Books,
         proofs: Proofs,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._books = books
         self._proofs = proofs

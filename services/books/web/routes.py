@@ -1,6 +1,5 @@
 """Route table of the web interface. Adds the pages to the application that also serves the API."""
 
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -8,6 +7,7 @@ from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.read_snapshot import Books
@@ -89,7 +89,7 @@ def add_pages(
     sign_in: SignIn,
     secret: bytes,
     time_zone: str = "UTC",
-    now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    now_ms: Callable[[], int] = unix_ms,
     pays: Paying | None = None,
     issuers: IssuerSignIn | None = None,
 ) -> None:

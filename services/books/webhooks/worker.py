@@ -15,6 +15,7 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.common.background_tasks import in_background
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.books.webhooks import subscriptions
@@ -74,7 +75,7 @@ class Worker:
         vault: Vault,
         events: Events,
         sending: Sending,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
         rest_s: float = REST_S,
     ) -> None:
         self._database = database

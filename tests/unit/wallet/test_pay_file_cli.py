@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+import time
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,6 @@ import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet import client
 from tallystick.wallet.cli.payment_file import command, loader
 from tallystick.wallet.cli.payment_file import duplicate_detection as earlier
 from tallystick.wallet.cli.payment_file.journal import Journal
@@ -288,8 +288,8 @@ def test_so_many_journals_are_asked(desk: Desk, monkeypatch: pytest.MonkeyPatch)
 
 
 def days_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_ns = client.time.time_ns
-    monkeypatch.setattr(client.time, "time_ns", lambda: now_ns() + 3 * 86_400 * 10**9)
+    now_ns = time.time_ns
+    monkeypatch.setattr("time.time_ns", lambda: now_ns() + 3 * 86_400 * 10**9)
 
 
 def test_next_months_file_with_the_same_ids_is_paid_with_a_warning(
