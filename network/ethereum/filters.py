@@ -5,13 +5,13 @@ stored state. After a restart, a filter repeats the results that it had already 
 can deduplicate events by transaction hash and logIndex, which never change.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, cast
 
 import msgspec
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.block_parameters import logs_from
 from tallystick.network.ethereum.erc20 import Assets
 from tallystick.network.ethereum.errors import REFUSED, TOO_MUCH, RpcError, bad_params
@@ -107,7 +107,7 @@ class Filters:
     """The installed filters and their cursors, by filter id."""
 
     def __init__(self) -> None:
-        self._told: OrderedDict[str, int | None] = OrderedDict()
+        self._told: BoundedCache[str, int | None] = BoundedCache(limit=FILTERS_MAX)
 
     def add(self, question: Question, after: int, mark: bytes) -> str:
         """Return the id for a new filter. `mark` is random, so identical queries get distinct
@@ -142,10 +142,7 @@ class Filters:
         return True
 
     def _keep(self, id_: str, told: int | None) -> None:
-        self._told[id_] = told
-        self._told.move_to_end(id_)
-        if len(self._told) > FILTERS_MAX:
-            self._told.popitem(last=False)
+        self._told.put(id_, told, refresh=True)
 
 
 def _read(id_: object) -> _Id:

@@ -5,11 +5,11 @@ it is not valid for any other payment. Repeated requests for a payment return th
 the attestation expires.
 """
 
-from collections import OrderedDict
 from typing import Final
 
 from msgspec import Struct
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, TxDigest
@@ -46,7 +46,9 @@ class ScoreAttester:
         self._terms = Terms.of(genesis)
         self._account = account
         self._signer = signer
-        self._said: OrderedDict[tuple[bytes, int], _CachedAttestation] = OrderedDict()
+        self._said: BoundedCache[tuple[bytes, int], _CachedAttestation] = BoundedCache(
+            limit=REMEMBERED_MAX
+        )
         """Cached attestations by payer and digest suffix, because the books database stores only
         the suffix.
         """
@@ -84,7 +86,5 @@ class ScoreAttester:
         )
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
         key = scored.payment.payer, id_end(payment)
-        self._said[key] = _CachedAttestation(payment, raw, draft.valid_until_ms, scored)
-        if len(self._said) > REMEMBERED_MAX:
-            self._said.popitem(last=False)
+        self._said.put(key, _CachedAttestation(payment, raw, draft.valid_until_ms, scored))
         return raw

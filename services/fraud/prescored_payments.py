@@ -5,12 +5,12 @@ would each be scored as the payer's first. A payer's earlier in-flight payments 
 treated as settled. They are kept out of the main `PaymentHistory`, which depends only on the ledger.
 """
 
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.services.fraud.account_profile import LAST_MAX
 from tallystick.services.fraud.features import Features, PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -40,17 +40,16 @@ class InFlightPayments:
         """
         self._memory = memory
         self._lasts_ms = lasts_ms
-        self._payers: OrderedDict[tuple[bytes, str], _PayerInFlight] = OrderedDict()
+        self._payers: BoundedCache[tuple[bytes, str], _PayerInFlight] = BoundedCache(
+            limit=PAYERS_MAX
+        )
 
     def features(self, payment: ObservedPayment) -> Features:
         """Return the features of a payment that is not yet ordered, and include it in the features
         of the payer's later payments.
         """
         key = payment.payer, payment.asset
-        his = self._payers.setdefault(key, _PayerInFlight())
-        self._payers.move_to_end(key)
-        if len(self._payers) > PAYERS_MAX:
-            self._payers.popitem(last=False)
+        his = self._payers.use(key, _PayerInFlight())
         still = [
             each
             for each in his.payments

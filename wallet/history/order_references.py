@@ -5,10 +5,10 @@ The ledger and the books service store only commitments. The application's datab
 an order is paid; see `PaymentRequest.verdict`.
 """
 
-from collections import OrderedDict
 from dataclasses import replace
 from typing import Final
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.history.entries import Entry
 
@@ -22,13 +22,11 @@ class Orders:
     """One wallet's payment requests, indexed by commitment."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[bytes, PaymentRequest] = OrderedDict()
+        self._known: BoundedCache[bytes, PaymentRequest] = BoundedCache(limit=ORDERS_MAX)
 
     def add(self, request: PaymentRequest) -> None:
         """Add a payment request to the cache, and evict the oldest one if the cache is full."""
-        self._known[request.commitment] = request
-        if len(self._known) > ORDERS_MAX:
-            self._known.popitem(last=False)
+        self._known.put(request.commitment, request)
 
     def find(self, commitment: bytes) -> PaymentRequest | None:
         """Return the cached payment request with this commitment, or None."""

@@ -8,12 +8,12 @@ one is honest.
 """
 
 import asyncio
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.addresses import Holder, address_of
 from tallystick.network.ethereum.errors import NO_METHOD, RpcError
 from tallystick.network.ethereum.hex_encoding import address as written
@@ -43,7 +43,7 @@ class Owners:
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
         self._wallet = wallet
         self._books = books
-        self._known: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()
+        self._known: BoundedCache[tuple[bytes, bytes], None] = BoundedCache(limit=KNOWN_MAX)
         for each in wallet.network.genesis.participants:
             if len(each.keys) == 1:
                 self._keep(wallet.terms.root_account(each.id), address_of(each.keys[0]))
@@ -100,9 +100,7 @@ class Owners:
         return False
 
     def _keep(self, account: bytes, address: bytes) -> None:
-        self._known[account, address] = None
-        if len(self._known) > KNOWN_MAX:
-            self._known.popitem(last=False)
+        self._known.put((account, address), None)
 
     async def _opened(self, account: bytes) -> str:
         """Return a query string with the position at which the books service says the account was

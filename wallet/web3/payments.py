@@ -7,11 +7,11 @@ request pays twice.
 """
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.json_objects import (
     Document,
@@ -67,8 +67,8 @@ class Payments:
     def __init__(self, wallet: "Wallet", assets: "Assets") -> None:
         self._wallet = wallet
         self._assets = assets
-        self._sent: OrderedDict[bytes, Sent] = OrderedDict()
-        self._refused: OrderedDict[object, PaymentId] = OrderedDict()
+        self._sent: BoundedCache[bytes, Sent] = BoundedCache(limit=SENT_MAX)
+        self._refused: BoundedCache[object, PaymentId] = BoundedCache(limit=SENT_MAX)
         """The ids of payments that nodes refused. A retry reuses the id, because a node may have
         kept the signed bytes.
         """
@@ -93,9 +93,7 @@ class Payments:
             outcome = None  # It may still settle. Receipt requests continue the submission.
         except (NotAccepted, Denied):
             if nonce is None and kept:
-                self._refused[wish] = kept[-1].reference.id
-                if len(self._refused) > SENT_MAX:
-                    self._refused.popitem(last=False)
+                self._refused.put(wish, kept[-1].reference.id)
             raise
         signed = kept[-1] if kept else None
         if outcome is None:
@@ -108,9 +106,7 @@ class Payments:
             self._pursue(sent)
         elif is_final(outcome):
             sent.outcome = outcome
-        self._sent[payment.digest] = sent
-        if len(self._sent) > SENT_MAX:
-            self._sent.popitem(last=False)
+        self._sent.put(payment.digest, sent)
         return payment.digest
 
     async def _hand_over(

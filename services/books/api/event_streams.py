@@ -13,7 +13,6 @@ than 200.
 import asyncio
 import socket
 import time
-from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -21,6 +20,7 @@ from typing import Final
 import structlog
 from aiohttp import hdrs, web
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem_of
@@ -69,7 +69,9 @@ class Streams:
         )
         self.open: set[Waiter] = set()
         self.closing = False
-        self._pages: OrderedDict[object, asyncio.Task[Told]] = OrderedDict()
+        self._pages: BoundedCache[object, asyncio.Task[Told]] = BoundedCache(
+            limit=bounds.PAGES_SHARED_MAX
+        )
 
     def close(self) -> None:
         """Signal all streams to end. Called before the server stops."""
@@ -85,9 +87,7 @@ class Streams:
         page = self._pages.get(question)
         if page is None:
             reading = self.watch.ask(0, told, about, after)
-            page = self._pages[question] = asyncio.create_task(reading)
-            if len(self._pages) > bounds.PAGES_SHARED_MAX:
-                self._pages.popitem(last=False)
+            page = self._pages.put(question, asyncio.create_task(reading))
         try:
             return await asyncio.shield(page)
         except Exception:

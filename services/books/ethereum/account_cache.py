@@ -3,12 +3,12 @@
 These values never change.
 """
 
-from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
 from sqlalchemy import or_, select
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.addresses import Holder
 from tallystick.services.books.read_snapshot import Look
 
@@ -29,7 +29,7 @@ class Holders:
     """A cache of account and asset lookups, shared by all reader threads of a server."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[tuple[int, bytes], Known] = OrderedDict()
+        self._known: BoundedCache[tuple[int, bytes], Known] = BoundedCache(limit=HOLDERS_MAX)
         self._assets: dict[tuple[int, str], int] = {}
 
     def find(self, look: Look, address: bytes) -> Known | None:
@@ -47,12 +47,8 @@ class Holders:
         ).one_or_none()
         if row is None:
             return None
-        known = self._known[key] = Known(
-            Holder(row.account, row.address), row.number, row.participant
-        )
-        if len(self._known) > HOLDERS_MAX:
-            self._known.popitem(last=False)
-        return known
+        holder = Holder(row.account, row.address)
+        return self._known.put(key, Known(holder, row.number, row.participant))
 
     def asset(self, look: Look, code: str) -> int:
         """Return the internal number of an existing asset."""
