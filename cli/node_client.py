@@ -7,11 +7,12 @@ The client trusts only the given certificate.
 import http.client
 import json
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tallystick.cli.node_request import pinned_tls_context
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
 
@@ -41,50 +42,38 @@ class NodeClient:
         """Send a GET request and return the response body. Raise `OperationalError` with the node's
         reason if it refuses.
         """
-        connection = self._connection()
-        try:
-            return self._asked(connection, path).read(ANSWER_BYTES_MAX)
-        except (OSError, http.client.HTTPException) as error:
-            raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
-        finally:
-            connection.close()
+        with self._get(path) as response:
+            return response.read(ANSWER_BYTES_MAX)
 
     def rows(self) -> Iterator[list[Row]]:
         """Stream the rows of the node's current certified ledger, in the chunks in which they
         arrive.
         """
-        connection, unframing = self._connection(), BackupStreamDecoder()
-        try:
-            answer = self._asked(connection, "/v1/operations/backup")
-            while piece := answer.read(PIECE_BYTES):
-                yield list(unframing.feed(piece))
-        except (OSError, http.client.HTTPException) as error:
-            raise OperationalError(f"the node's response was interrupted: {error}") from None
-        finally:
-            connection.close()
-        unframing.finish()
+        decoder = BackupStreamDecoder()
+        with self._get("/v1/operations/backup") as response:
+            try:
+                while piece := response.read(PIECE_BYTES):
+                    yield list(decoder.feed(piece))
+            except (OSError, http.client.HTTPException) as error:
+                raise OperationalError(f"the node's response was interrupted: {error}") from None
+        decoder.finish()
 
-    def _connection(self) -> http.client.HTTPSConnection:
+    @contextmanager
+    def _get(self, path: str) -> Iterator[http.client.HTTPResponse]:
+        """Yield a successful response. Any failure raises `OperationalError`."""
         try:
-            context = pinned_tls_context(self.certificate)
+            context = pinned_tls_context(self.certificate, check_dates=False)
         except OSError as error:
             raise OperationalError(f"{self.certificate}: {error}") from None
-        return http.client.HTTPSConnection(
-            self.host, self.port, timeout=SECONDS_MAX, context=context
-        )
-
-    def _asked(
-        self, connection: http.client.HTTPSConnection, path: str
-    ) -> http.client.HTTPResponse:
-        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        client = HttpsClient(self.host, self.port, context, SECONDS_MAX, self.token or None)
         try:
-            connection.request("GET", path, headers=headers)
-            answer = connection.getresponse()
-        except (OSError, http.client.HTTPException) as error:
+            with client.stream("GET", path) as response:
+                if response.status != 200:
+                    problem = _problem(response.read(65_536))
+                    raise OperationalError(f"the node refused {path}: {problem}")
+                yield response
+        except OSError as error:
             raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
-        if answer.status != 200:
-            raise OperationalError(f"the node refused {path}: {_problem(answer.read(65_536))}")
-        return answer
 
 
 def _problem(body: bytes) -> str:

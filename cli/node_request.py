@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import ssl
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NoReturn
@@ -51,20 +50,6 @@ def exit_with_node_error(
     fail(as_json, *sentences)
 
 
-def pinned_tls_context(certificate: Path) -> ssl.SSLContext:
-    """Return a TLS context that trusts only this certificate. As between nodes, its validity dates
-    are not checked.
-    """
-    from tallystick.network.transport.tls import NO_CHECK_TIME
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
-    context.load_verify_locations(certificate)
-    return context
-
-
 def ask_node(
     settings: NodeConfig, path: str, token: str | None, method: str = "GET"
 ) -> dict[str, object]:
@@ -72,20 +57,13 @@ def ask_node(
     response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
     object.
     """
-    import http.client  # loads about twenty modules that `--help` does not need
+    # Imported here because it loads many modules that `--help` does not need.
+    from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
-    context = pinned_tls_context(settings.tls_certificate)
-    connection = http.client.HTTPSConnection(
-        settings.api_host, settings.api_port, timeout=STATUS_SECONDS_MAX, context=context
-    )
-    headers = {} if token is None else {"Authorization": f"Bearer {token}"}
-    try:
-        connection.request(method, path, headers=headers)
-        document = json.loads(connection.getresponse().read())
-    except http.client.HTTPException as error:
-        raise ConnectionError(str(error)) from error
-    finally:
-        connection.close()
+    context = pinned_tls_context(settings.tls_certificate, check_dates=False)
+    client = HttpsClient(settings.api_host, settings.api_port, context, STATUS_SECONDS_MAX, token)
+    _, body = client.request(method, path)
+    document = json.loads(body)
     if not isinstance(document, dict):
         raise ValueError("the response is not a JSON object")
     return document

@@ -5,7 +5,6 @@ The check connects as a node would: with mutual TLS, and only to the address in 
 report their time in whole seconds, so only larger clock differences are detected.
 """
 
-import http.client
 import ssl
 import time
 from collections.abc import Iterator, Sequence
@@ -13,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from functools import partial
+from http import HTTPStatus
 
 from tallystick.cli.doctor.findings import (
     Finding,
@@ -23,6 +23,7 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.network.handshake import dials
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
+from tallystick.network.transport.https_client import BadHttpResponse, HttpsClient
 from tallystick.network.transport.peer_connections import Peer, pin_fault
 from tallystick.network.transport.tls import Identity, dialing_context
 from tallystick.network.wire.errors import OperationalError
@@ -57,11 +58,11 @@ def _ask(me: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Findi
     about, place = f"peer {peer.name}", f"{peer.host}:{peer.port}"
     try:
         answer = _request(identity, peer)
-    except (OSError, http.client.HTTPException, OperationalError) as error:
+    except (OSError, OperationalError) as error:
         return _connection_failure(about, place, error)
-    if answer.status == http.client.GONE:
+    if answer.status == HTTPStatus.GONE:
         return error_finding(about, f"{place} reports that this node is no longer a validator")
-    if answer.status == http.client.FORBIDDEN and dials(me, peer.node):
+    if answer.status == HTTPStatus.FORBIDDEN and dials(me, peer.node):
         return error_finding(
             about,
             f"{place} has a different key pinned for this node: send that bank this node's tls.crt",
@@ -71,16 +72,9 @@ def _ask(me: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Findi
 
 def _request(identity: Identity, peer: Peer) -> _Answer:
     context = dialing_context(identity, (peer.certificate_pem,))
-    connection = http.client.HTTPSConnection(
-        peer.host, peer.port, timeout=DIAL_SECONDS_MAX, context=context
-    )
     began = time.time()
-    try:
-        connection.request("GET", PATH)
-        answer = connection.getresponse()
+    with HttpsClient(peer.host, peer.port, context, DIAL_SECONDS_MAX).stream("GET", PATH) as answer:
         return _Answer(answer.status, answer.getheader("Date", ""), began, time.time())
-    finally:
-        connection.close()
 
 
 def _connection_failure(about: str, place: str, error: Exception) -> Finding:
@@ -94,7 +88,7 @@ def _connection_failure(about: str, place: str, error: Exception) -> Finding:
             )
         case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE"):
             return error_finding(about, f"the server at {place} is not a Tallystick node")
-        case ssl.SSLError() | ConnectionResetError() | http.client.HTTPException():
+        case ssl.SSLError() | ConnectionResetError() | BadHttpResponse():
             why = (
                 "that bank has not added this node as a peer, or has not reloaded its configuration"
             )
