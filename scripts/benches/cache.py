@@ -10,7 +10,6 @@ import argparse
 import asyncio
 import shutil
 import sqlite3
-import subprocess
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -28,11 +27,9 @@ from benches.measurement import BenchProcess, machine
 from benches.runner import show
 from localnet.network import (
     BOOKS,
-    ChildProcess,
     LocalNetwork,
     ScriptError,
     free_ports,
-    tail,
     tallystick,
 )
 from servers.redis_server import server_in
@@ -185,14 +182,8 @@ def serve(network: LocalNetwork, name: str, port: int, **settings: str | int) ->
     settings = {"api_port": port, "requests_per_s": 1_000_000, **settings}
     said = (f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}" for key, value in settings.items())  # fmt: skip
     config.write_text("\n".join([*kept, *said]) + "\n")
-    process = subprocess.Popen(
-        tallystick("books", "run", "--no-follow", "--config", str(config)),
-        stdout=subprocess.PIPE,
-        stderr=log.open("ab"),
-    )
-    network.running[name] = ChildProcess(name, process, log)
-    if process.stdout is None or not process.stdout.readline():
-        raise ScriptError(f"the books service did not start:\n{tail(log)}")
+    command = tallystick("books", "run", "--no-follow", "--config", str(config))
+    network.launch(name, command, log, announces=True).wait_for_announcement()
 
 
 def take_turns(

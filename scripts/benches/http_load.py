@@ -17,7 +17,8 @@ from typing import Any
 import uvloop
 
 from benches.load import percentile
-from localnet.network import BOOKS, LocalNetwork, trusting
+from localnet.network import BOOKS, LocalNetwork
+from tallystick.network.transport.https_client import pinned_tls_context
 
 
 class Reader(asyncio.Protocol):
@@ -54,7 +55,7 @@ class Reader(asyncio.Protocol):
 
 
 async def opened(network: LocalNetwork, port: int, connections: int) -> list[Reader]:
-    context = trusting(network.folder_of(BOOKS) / "keys" / "tls.crt")
+    context = pinned_tls_context(network.folder_of(BOOKS) / "keys" / "tls.crt")
     loop = asyncio.get_running_loop()
     made = [
         await loop.create_connection(Reader, "127.0.0.1", port, ssl=context)

@@ -21,7 +21,6 @@ import uuid
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 from pathlib import Path
-from subprocess import Popen
 from typing import Any
 
 from rich.console import Console
@@ -31,7 +30,7 @@ from benches.iso20022 import orders
 from benches.measurement import machine
 from benches.runner import show
 from localnet.gateway import LocalHub, own_account, wallet_of
-from localnet.network import TICKS_PER_S, LocalNetwork, ScriptError
+from localnet.network import ChildProcess, LocalNetwork, ScriptError
 
 TIMEOUT_S = 900.0
 
@@ -162,12 +161,9 @@ def collect_notifications(folder: Path, count: int) -> None:
             file.unlink()
 
 
-def cpu_s(process: "Popen[Any] | None") -> float:
+def cpu_s(process: ChildProcess | None) -> float:
     """Return the CPU seconds that a process has used so far."""
-    if process is None:
-        return 0.0
-    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+    return 0.0 if process is None else process.cpu_s()
 
 
 def all_cpu_s(hubs: Sequence[LocalHub]) -> float:

@@ -17,8 +17,9 @@ from typing import Any
 import uvloop
 
 from benches.load import percentile
-from localnet.network import LocalNetwork, trusting
+from localnet.network import LocalNetwork
 from tallystick.network.ethereum.erc20 import Assets, Function, padded
+from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -95,7 +96,7 @@ def requests_of(network: LocalNetwork, token: str) -> list[bytes]:
 async def open_lines(network: LocalNetwork, port: int, connections: int) -> list[JsonRpcConnection]:
     """Open `connections` connections to the web3 server, without sending requests yet."""
     requests = requests_of(network, network.token("regulator"))
-    context = trusting(network.folder_of("books") / "keys" / "tls.crt")
+    context = pinned_tls_context(network.folder_of("books") / "keys" / "tls.crt")
     loop, lines = asyncio.get_running_loop(), []
     for number in range(connections):
         line = JsonRpcConnection(requests, len(READ) * number)

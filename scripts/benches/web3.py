@@ -5,7 +5,6 @@ machine's CPUs. On a busy machine, compare the CPU time per request instead of t
 """
 
 import argparse
-import subprocess
 import time
 from pathlib import Path
 from typing import Any
@@ -16,11 +15,8 @@ from benches.measurement import BenchProcess, Loader, machine
 from benches.runner import show
 from localnet.network import (
     BOOKS,
-    ChildProcess,
     LocalNetwork,
-    ScriptError,
     free_ports,
-    tail,
     tallystick,
 )
 
@@ -34,14 +30,8 @@ def start_web3_server(network: LocalNetwork) -> int:
     """Start `tallystick web3 run`, wait until it responds, and return its port."""
     port, log = free_ports(1, first=20_000), network.folder / "web3.log"
     config = network.folder_of(BOOKS) / "books.toml"
-    process = subprocess.Popen(
-        tallystick("web3", "run", "--config", str(config), "--port", str(port)),
-        stdout=subprocess.PIPE,
-        stderr=log.open("ab"),
-    )
-    network.running[WEB3_SERVER] = ChildProcess(WEB3_SERVER, process, log)
-    if process.stdout is None or not process.stdout.readline():
-        raise ScriptError(f"the web3 server did not start:\n{tail(log)}")
+    command = tallystick("web3", "run", "--config", str(config), "--port", str(port))
+    network.launch(WEB3_SERVER, command, log, announces=True).wait_for_announcement()
     return port
 
 

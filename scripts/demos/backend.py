@@ -6,22 +6,19 @@ configuration files, as in production. The demo's output is in `demos.services`.
 """
 
 import signal
-import subprocess
 import urllib.request
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from localnet.network import (
     BOOKS,
+    ChildProcess,
     LocalNetwork,
     ScriptError,
     free_ports,
-    tail,
     tallystick,
-    wait_until,
 )
 from servers import haproxy, kafka, keycloak, nginx, patroni, prometheus
 from servers import redis_server as redis
@@ -62,7 +59,7 @@ class BackEnd:
     folder: Path
     network: LocalNetwork
     port: int = field(default_factory=lambda: free_ports(50, 7800))
-    relay: subprocess.Popen[bytes] | None = None
+    relay: ChildProcess | None = None
 
     def kept(self, name: str) -> ServerDirectory:
         return ServerDirectory(self.folder / name)
@@ -152,27 +149,18 @@ class BackEnd:
             folder, self.network.folder_of(BOOKS) / "books.toml", f'listen = "{listen}"'
         )
         if self.relay is None:
-            with log.open("ab") as output:
-                self.relay = subprocess.Popen(
-                    [*tallystick(RELAY, "run"), "--config", str(settings)],
-                    stdout=output,
-                    stderr=output,
-                    start_new_session=self.network.keep,
-                )
+            command = tallystick(RELAY, "run", "--config", str(settings))
+            self.relay = ChildProcess.start("the relay", command, log, detached=self.network.keep)
 
-        def ready() -> bool:
-            if self.relay is not None and self.relay.poll() is not None:
-                raise ScriptError(f"the relay exited unexpectedly:\n{tail(log)}")
-            with suppress(OSError), urllib.request.urlopen(f"http://{listen}/readyz", timeout=2):
-                return True
-            return False
+        def probe() -> tuple[int, bytes]:
+            with urllib.request.urlopen(f"http://{listen}/readyz", timeout=2) as response:
+                return response.status, response.read()
 
-        wait_until(ready, f"the relay did not become ready; see {log}", SERVICE_TIMEOUT_S)
+        self.relay.wait_ready(probe, SERVICE_TIMEOUT_S)
 
     def stop_relay(self, how: signal.Signals = signal.SIGTERM) -> None:
         if self.relay is not None:
-            self.relay.send_signal(how)
-            self.relay.wait(SERVICE_TIMEOUT_S)
+            self.relay.stop(how, SERVICE_TIMEOUT_S)
             self.relay = None
 
     async def entries(self) -> list[dict[str, Any]]:

@@ -7,7 +7,8 @@ import urllib.request
 from html import unescape
 from typing import Any
 
-from localnet.network import BOOKS, BUSY_S, LocalNetwork, trusting, wait_until
+from localnet.network import BOOKS, BUSY_S, LocalNetwork, wait_until
+from tallystick.network.transport.https_client import pinned_tls_context
 
 
 class Browser:
@@ -18,7 +19,7 @@ class Browser:
         self._url, certificate = network.endpoint(BOOKS)
         self._token = network.token(principal)
         cookies = urllib.request.HTTPCookieProcessor()
-        secure = urllib.request.HTTPSHandler(context=trusting(certificate))
+        secure = urllib.request.HTTPSHandler(context=pinned_tls_context(certificate))
         self._open = urllib.request.build_opener(cookies, secure).open
         self.send("/sign-in", "/sign-in", token=self._token)
 

@@ -4,10 +4,8 @@ gateway and their message directories.
 The messages are generated in `demos.iso_day`, and the network is run by `localnet.network`.
 """
 
-import http.client
 import json
 import subprocess
-import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,14 +13,12 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from localnet.network import (
-    ChildProcess,
     LocalNetwork,
     ScriptError,
     free_ports,
-    tail,
     tallystick,
-    trusting,
 )
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.services.books.bootstrap import BooksPlan, found_books
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.interbank.commands import open_desk
@@ -101,51 +97,21 @@ class BankServices:
 
     def start(self, what: str) -> None:
         """Start the books service or the gateway."""
-        log = self.folder / f"{what}.log"
-        with log.open("ab") as output:
-            process = subprocess.Popen(
-                tallystick(*_COMMANDS[what]),
-                cwd=self.folder, stdout=output, stderr=output, stdin=subprocess.DEVNULL, start_new_session=self.network.keep,
-            )  # fmt: skip
-        name = self.name_of(what)
-        self.network.running[name] = ChildProcess(name, process, log)
-        self.network.write_pids()
+        command, log = tallystick(*_COMMANDS[what]), self.folder / f"{what}.log"
+        self.network.launch(self.name_of(what), command, log, cwd=self.folder)
 
     def kill(self, what: str) -> None:
         """Kill a process with SIGKILL to simulate a power failure."""
         self.network.kill(self.name_of(what))
 
-    def answers(self, what: str) -> bool:
-        """Return whether the service responds to requests. Raise `ScriptError` if it has exited."""
-        running = self.network.running[self.name_of(what)]
-        if running.process.poll() is not None:
-            raise ScriptError(
-                f"{running.name} exited with status {running.process.returncode}:\n"
-                f"{tail(running.log)}"
-            )
-        port = self.port + (what == HUB)
-        trust = trusting(self.folder / "keys" / "tls.crt")
-        connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=3, context=trust)
-        try:
-            connection.request("GET", "/healthz")
-            return connection.getresponse().status == 200
-        except (OSError, http.client.HTTPException):
-            return False
-        finally:
-            connection.close()
-
     def wait_for(self, what: str, timeout_s: float = 180.0) -> None:
         """Wait until the service responds. Raise `ScriptError` with the tail of its log if it does not
         start.
         """
-        until = time.monotonic() + timeout_s
-        while not self.answers(what):
-            if time.monotonic() > until:
-                log = self.network.running[self.name_of(what)].log
-                raise ScriptError(
-                    f"{self.name_of(what)} did not respond within {timeout_s:.0f} s:\n{tail(log)}"
-                )
-            time.sleep(0.1)
+        context = pinned_tls_context(self.folder / "keys" / "tls.crt")
+        client = HttpsClient("127.0.0.1", self.port + (what == HUB), context, timeout_s=3)
+        running = self.network.running[self.name_of(what)]
+        running.wait_ready(lambda: client.request("GET", "/healthz"), timeout_s)
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a `tallystick` command in the bank's directory."""

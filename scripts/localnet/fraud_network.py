@@ -95,7 +95,7 @@ class ScoredNetwork(LocalNetwork):
         if name != FRAUD:
             return LocalNetwork.start(self, name, *options)
         command = tallystick("fraud", "run", "--config", str(self.folder / "fraud.toml"), *options)
-        return self._begin(name, command, self.folder / "fraud.log")
+        return self.launch(name, command, self.folder / "fraud.log")
 
     def get(self, name: str, path: str, timeout_s: float = 30.0) -> tuple[int, bytes]:
         if name != FRAUD:

@@ -1,24 +1,21 @@
 """Runs a bank's ISO 20022 gateway as a process alongside a local network."""
 
 import asyncio
-import http.client
 import json
-import subprocess
+import signal
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from localnet.network import (
     BOOKS,
+    ChildProcess,
     LocalNetwork,
-    ScriptError,
     free_ports,
-    tail,
     tallystick,
-    trusting,
 )
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
@@ -56,8 +53,8 @@ class LocalHub:
     """Whether messages are forwarded to the payee's bank before their payments are ordered. If
     False, no books service runs either.
     """
-    process: subprocess.Popen[str] | None = None
-    following: subprocess.Popen[bytes] | None = None
+    process: ChildProcess | None = None
+    following: ChildProcess | None = None
     port: int = 0
 
     @property
@@ -134,20 +131,13 @@ class LocalHub:
 
     def start(self) -> None:
         """Start the gateway and wait until it accepts messages."""
-        with (self.folder / "hub.log").open("ab") as log:
-            if self.passes and (self.following is None or self.following.poll() is not None):
-                command = tallystick("books", "follow", "--config", str(self.books))
-                self.following = subprocess.Popen(command, stdout=log, stderr=log)
-            self.process = subprocess.Popen(
-                tallystick("iso", "run", "--config", str(self.config), "--json"),
-                stdout=subprocess.PIPE,
-                stderr=log,
-                text=True,
-            )
-        if self.process.stdout is None or not self.process.stdout.readline():
-            raise ScriptError(
-                f"the ISO 20022 gateway did not start:\n{tail(self.folder / 'hub.log')}"
-            )
+        log = self.folder / "hub.log"
+        if self.passes and (self.following is None or not self.following.is_running):
+            command = tallystick("books", "follow", "--config", str(self.books))
+            self.following = ChildProcess.start("the books service", command, log)
+        command = tallystick("iso", "run", "--config", str(self.config), "--json")
+        self.process = ChildProcess.start("the ISO 20022 gateway", command, log, announces=True)
+        self.process.wait_for_announcement()
 
     def kill(self, books: bool = False) -> None:
         """Kill the gateway with SIGKILL to simulate a power failure. With `books`, also kill its
@@ -155,14 +145,12 @@ class LocalHub:
         """
         for each in (self.process, self.following if books else None):
             if each is not None:
-                each.kill()
-                each.wait()
+                each.stop(signal.SIGKILL)
 
     def stop(self) -> None:
         for each in (self.process, self.following):
-            if each is not None and each.poll() is None:
-                each.terminate()
-                each.wait(30)
+            if each is not None:
+                each.stop()
 
     def hand_in(self, name: str, content: bytes) -> None:
         """Atomically write a file to the gateway's `in` directory."""
@@ -175,18 +163,9 @@ class LocalHub:
 
     def call(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
         """Send one HTTP request with the bank's token, and return the status and body."""
-        parts = urlsplit(f"https://127.0.0.1:{self.port}{path}")
-        certificate = self.network.folder / BOOKS / "keys" / "tls.crt"
-        connection = http.client.HTTPSConnection(
-            parts.hostname or "", parts.port, timeout=30, context=trusting(certificate)
-        )
-        headers = {"Authorization": f"Bearer {self.network.token(self.bank)}"}
-        try:
-            connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            return answer.status, answer.read()
-        finally:
-            connection.close()
+        context = pinned_tls_context(self.network.folder / BOOKS / "keys" / "tls.crt")
+        client = HttpsClient("127.0.0.1", self.port, context, 30, self.network.token(self.bank))
+        return client.request(method, path, body)
 
 
 def _toml(values: Mapping[str, object]) -> str:

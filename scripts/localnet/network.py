@@ -5,22 +5,21 @@ that an earlier run listed in the directory's `pids` file and that still run fro
 The node itself is in `tallystick.node`, and its client is in `tallystick.wallet`.
 """
 
-import http.client
 import json
 import os
 import signal
 import socket
-import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 from urllib.parse import urlsplit
 
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 OBSERVER = "regulator"
 BOOKS = "books"
@@ -44,9 +43,82 @@ class ChildProcess:
     process: subprocess.Popen[bytes]
     log: Path
 
+    @classmethod
+    def start(
+        cls,
+        name: str,
+        command: Sequence[str],
+        log: Path,
+        *,
+        cwd: Path | None = None,
+        detached: bool = False,
+        announces: bool = False,
+    ) -> Self:
+        """Start `command` and append its output to `log`.
+
+        A `detached` process keeps running after this one exits. With `announces`, standard output
+        goes to a pipe for `wait_for_announcement` instead of the log.
+        """
+        with log.open("ab") as output:
+            process = subprocess.Popen(
+                command,
+                cwd=cwd,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE if announces else output,
+                stderr=output,
+                start_new_session=detached,
+            )
+        return cls(name, process, log)
+
     @property
     def pid(self) -> int:
         return self.process.pid
+
+    @property
+    def is_running(self) -> bool:
+        return self.process.poll() is None
+
+    def wait_for_announcement(self) -> None:
+        """Wait for the first line of standard output, which a server prints once it is listening."""
+        if self.process.stdout is None or not self.process.stdout.readline():
+            raise ScriptError(f"{self.name} did not start:\n{tail(self.log)}")
+
+    def wait_ready(self, probe: Callable[[], tuple[int, bytes]], timeout_s: float) -> None:
+        """Poll until `probe`, which returns an HTTP status and body, returns status 200. Raise
+        `ScriptError` with the tail of the log if the process exits or times out.
+        """
+        until = time.monotonic() + timeout_s
+        answer = "no response"
+        while time.monotonic() < until:
+            if not self.is_running:
+                raise ScriptError(
+                    f"{self.name} exited with status {self.process.returncode}:\n{tail(self.log)}"
+                )
+            try:
+                code, body = probe()
+                if code == 200:
+                    return
+                answer = body.decode(errors="replace")[:300]
+            except OSError as error:
+                answer = str(error)
+            time.sleep(0.05)
+        raise ScriptError(
+            f"{self.name} is not ready after {timeout_s:.0f} s ({answer}):\n{tail(self.log)}"
+        )
+
+    def stop(self, number: signal.Signals = signal.SIGTERM, timeout_s: float = 30.0) -> int:
+        """Send a signal unless the process has exited, and return its exit status. Raise
+        `subprocess.TimeoutExpired` if it does not exit in time.
+        """
+        self.process.send_signal(number)
+        return self.process.wait(timeout_s)
+
+    def cpu_s(self) -> float:
+        """Return the user and system CPU seconds so far, including the process's threads and the
+        children it has waited for.
+        """
+        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
+        return sum(int(fields[index]) for index in (11, 12, 13, 14)) / TICKS_PER_S
 
 
 @dataclass(slots=True)
@@ -151,18 +223,21 @@ class LocalNetwork:
         """Start a node or the books service. Its output goes to node.log in its directory."""
         config = self.folder_of(name) / ("books.toml" if name == BOOKS else "node.toml")
         command = [*self.command(name), "run", "--config", str(config), *options]
-        return self._begin(name, command, self.folder_of(name) / "node.log")
+        return self.launch(name, command, self.folder_of(name) / "node.log")
 
-    def _begin(self, name: str, command: list[str], log: Path) -> ChildProcess:
-        with log.open("ab") as output:
-            process = subprocess.Popen(
-                command,
-                stdout=output,
-                stderr=output,
-                stdin=subprocess.DEVNULL,
-                start_new_session=self.keep,
-            )
-        self.running[name] = ChildProcess(name, process, log)
+    def launch(
+        self,
+        name: str,
+        command: Sequence[str],
+        log: Path,
+        *,
+        cwd: Path | None = None,
+        announces: bool = False,
+    ) -> ChildProcess:
+        """Start any command as a process that stops with the network. See `ChildProcess.start`."""
+        self.running[name] = ChildProcess.start(
+            name, command, log, cwd=cwd, detached=self.keep, announces=announces
+        )
         self.write_pids()
         return self.running[name]
 
@@ -237,7 +312,7 @@ class LocalNetwork:
         because a second SIGTERM kills a node.
         """
         for running in self.running.values():
-            if running.process.poll() is None:
+            if running.is_running:
                 running.process.terminate()
         for name in list(self.running):
             self._end_of(name)
@@ -252,18 +327,11 @@ class LocalNetwork:
         """
         url, certificate = self.endpoint(name)
         parts = urlsplit(url)
-        connection = http.client.HTTPSConnection(
-            parts.hostname or "", parts.port, timeout=timeout_s, context=trusting(certificate)
+        host, port = parts.hostname or "", parts.port or 443
+        context = pinned_tls_context(certificate)
+        return HttpsClient(host, port, context, timeout_s, self.token(OBSERVER)).request(
+            "GET", path
         )
-        try:
-            headers = {"Authorization": f"Bearer {self.token(OBSERVER)}"}
-            connection.request("GET", path, headers=headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-        except http.client.HTTPException as error:
-            raise ConnectionError(str(error)) from error
-        finally:
-            connection.close()
 
     def status(self, name: str, timeout_s: float = 3.0) -> dict[str, Any]:
         """Return a node's `/v1/status`. Raise `ScriptError` with the response body if the request
@@ -286,25 +354,7 @@ class LocalNetwork:
         """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the process
         exits or times out.
         """
-        until = time.monotonic() + timeout_s
-        answer = "no response"
-        while time.monotonic() < until:
-            running = self.running[name]
-            if running.process.poll() is not None:
-                raise ScriptError(
-                    f"{name} exited with status {running.process.returncode}:\n{tail(running.log)}"
-                )
-            try:
-                code, body = self.get(name, "/readyz")
-                if code == 200:
-                    return
-                answer = body.decode(errors="replace")[:300]
-            except OSError as error:
-                answer = str(error)
-            time.sleep(0.05)
-        raise ScriptError(
-            f"{name} is not ready after {timeout_s:.0f} s ({answer}):\n{tail(self.running[name].log)}"
-        )
+        self.running[name].wait_ready(lambda: self.get(name, "/readyz"), timeout_s)
 
     def leader(self) -> str:
         """Return the name of the current leader, according to most running validators."""
@@ -318,11 +368,8 @@ class LocalNetwork:
         return next(str(entry["name"]) for entry in members if entry["id"] == leader)
 
     def cpu_s(self, name: str) -> float:
-        """Return a node's user and system CPU seconds so far, including its threads and the
-        children it has waited for.
-        """
-        fields = Path(f"/proc/{self.running[name].pid}/stat").read_text().rpartition(")")[2].split()
-        return sum(int(fields[index]) for index in (11, 12, 13, 14)) / TICKS_PER_S
+        """Return the CPU seconds that a process has used so far."""
+        return self.running[name].cpu_s()
 
     def memory_mb(self, name: str, kind: str = "RssAnon") -> int:
         """Return a node's memory use in MB.
@@ -372,16 +419,6 @@ def wait_until(true: Callable[[], object], otherwise: str, seconds: float = STAR
 def tallystick(*arguments: str) -> list[str]:
     """Return the command line that runs `tallystick` with the current interpreter."""
     return [sys.executable, "-m", "tallystick", *arguments]
-
-
-def trusting(certificate: Path) -> ssl.SSLContext:
-    """Return a TLS 1.3 client context that trusts only `certificate`."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.load_verify_locations(certificate)
-    return context
 
 
 def free_ports(count: int, first: int = 0) -> int:

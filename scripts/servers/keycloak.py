@@ -6,8 +6,6 @@ This module builds and starts Keycloak and calls its admin API. The realm templa
 service and apps read, and starts Keycloak for `./scripts/services`.
 """
 
-import contextlib
-import http.client
 import json
 import os
 import secrets
@@ -25,6 +23,7 @@ from localnet.network import ScriptError, wait_until
 from servers.certificates import Authority
 from servers.maven import packages
 from servers.server_folder import ServerDirectory, as_user, make_user, servers_root
+from tallystick.network.transport.https_client import HttpsClient
 
 PORT: Final = 8543
 VERSION: Final = "26.7.3"
@@ -84,24 +83,17 @@ class Server:
             body = urlencode(form).encode()
         elif document is not None:
             headers["Content-Type"], body = "application/json", json.dumps(document).encode()
-        if token:
-            headers["Authorization"] = f"Bearer {token}"
         context = ssl.create_default_context(cafile=self.authority.certificate)
-        connection = http.client.HTTPSConnection(
-            "127.0.0.1", self.port, timeout=START_S, context=context
-        )
-        with contextlib.closing(connection):
-            try:
-                connection.request(method, path, body, headers)
-                answer = connection.getresponse()
-                said = answer.read()
-            except OSError as error:
-                raise ScriptError(f"Keycloak did not respond to {method} {path}: {error}") from None
-        if answer.status == 404:
+        client = HttpsClient("127.0.0.1", self.port, context, START_S, token or None)
+        try:
+            status, said = client.request(method, path, body, headers)
+        except OSError as error:
+            raise ScriptError(f"Keycloak did not respond to {method} {path}: {error}") from None
+        if status == 404:
             return None
-        if answer.status >= 300:
+        if status >= 300:
             words = said.decode(errors="replace")[:500]
-            raise ScriptError(f"Keycloak refused {method} {path}: {answer.status} {words}")
+            raise ScriptError(f"Keycloak refused {method} {path}: {status} {words}")
         return json.loads(said) if said else {}
 
 

@@ -225,5 +225,4 @@ def test_a_report_is_asked_for_and_answered(hub: LocalHub) -> None:
 
 def test_a_stopped_hub_ends_in_order(hub: LocalHub) -> None:
     assert hub.process is not None
-    hub.process.send_signal(SIGTERM)
-    assert hub.process.wait(20) == 0
+    assert hub.process.stop(SIGTERM, 20) == 0

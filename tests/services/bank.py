@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import aiohttp
 from aiohttp import web
 
-from localnet.network import trusting
+from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.books.api.etag_responses import HEIGHT_HEADER
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
@@ -46,7 +46,7 @@ class Bank:
             aiohttp.ClientSession(
                 self.network.file.books[0].url,
                 headers={"Authorization": f"Bearer {self.network.token('bank-a')}"},
-                connector=aiohttp.TCPConnector(ssl=trusting(certificate)),
+                connector=aiohttp.TCPConnector(ssl=pinned_tls_context(certificate)),
                 timeout=aiohttp.ClientTimeout(total=None),
             ) as books,
         ):
