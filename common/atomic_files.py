@@ -1,8 +1,9 @@
 """Crash-safe file writes, including to user-supplied output paths.
 
 `sync_folder` makes a directory entry durable, because syncing a file covers only its contents (etcd
-issue 6368; Pillai et al., OSDI 2014). `write_output` writes to a path from the user, which may also
-be a pipe, a device or a symbolic link. Both nodes and wallets use this module.
+issue 6368; Pillai et al., OSDI 2014). `create_private_file` and `replace_file` write the project's
+own files. `write_output` writes to a path from the user, which may also be a pipe, a device or a
+symbolic link. Both nodes and wallets use this module.
 """
 
 import errno
@@ -43,6 +44,44 @@ def sync_folder(folder: Path) -> None:
         os.fsync(handle)
     finally:
         os.close(handle)
+
+
+def sync_file(path: Path) -> None:
+    """Flush the contents of an existing file to disk."""
+    with path.open("rb") as file:
+        os.fsync(file.fileno())
+
+
+def write_synced(path: Path, content: bytes, *, mode: int = 0o600, exclusive: bool = False) -> None:
+    """Create or truncate a file, write `content` and sync it. The directory is not synced.
+
+    `mode` applies only to a new file. With `exclusive`, an existing path raises `FileExistsError`.
+    """
+    flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (os.O_EXCL if exclusive else os.O_TRUNC)
+    with os.fdopen(os.open(path, flags, mode), "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def create_private_file(path: Path, content: bytes) -> None:
+    """Durably create a file with mode 0600. Raise `FileExistsError` if the path exists."""
+    write_synced(path, content, exclusive=True)
+    sync_folder(path.parent)
+
+
+def replace_file(
+    path: Path, content: bytes, *, mode: int = 0o600, sync_parent: bool = True
+) -> None:
+    """Atomically create or replace a file that has a single writer, by way of `NAME.new`.
+
+    With `sync_parent=False`, a power failure may restore the old file, but never a partial one.
+    """
+    draft = path.with_name(path.name + ".new")
+    write_synced(draft, content, mode=mode)
+    draft.rename(path)
+    if sync_parent:
+        sync_folder(path.parent)
 
 
 def write_output(

@@ -7,11 +7,11 @@ written until the checkpoint verifies against the genesis document and the block
 root. The file format is defined in `network.proofs.log_tiles`.
 """
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
 from tallystick.cli.node_client import NodeClient
+from tallystick.common.atomic_files import replace_file
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     document_from_bytes,
@@ -176,12 +176,7 @@ def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
 
 
 def _replace(path: Path, content: bytes) -> None:
-    draft = path.with_name(path.name + ".new")
-    with draft.open("wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(path)
+    replace_file(path, content, mode=0o666, sync_parent=False)
 
 
 def _sweep(folder: Path, size: int) -> None:

@@ -9,7 +9,6 @@ Session resumption is disabled, so that a session ticket cannot outlive a remove
 """
 
 import ipaddress
-import os
 import ssl
 from codecs import BOM_UTF8
 from collections.abc import Iterable
@@ -29,7 +28,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire.errors import OperationalError
 
 VALID_DAYS = 3_650
@@ -84,16 +83,11 @@ def make_identity(
     )
     pem = private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     try:
-        handle = os.open(key, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        create_private_file(key, pem)
     except FileExistsError:
         raise OperationalError(
             f"{key} already exists; refusing to overwrite a private key."
         ) from None
-    with os.fdopen(handle, "wb") as file:
-        file.write(pem)
-        file.flush()
-        os.fsync(handle)
-    sync_folder(key.parent)
     certificate.write_bytes(made.public_bytes(Encoding.PEM))
     return _spki_hash(made)
 

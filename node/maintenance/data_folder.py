@@ -4,13 +4,12 @@ moves files by relative name.
 Every change is durable when the call returns. `atomic_swap` orders the changes for crash safety.
 """
 
-import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import sync_folder, write_synced
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.store_factory import Keys, open_ledger, open_new
 from tallystick.node.storage.folder_lock import FolderLock
@@ -94,11 +93,7 @@ def write_file(path: Path, data: bytes) -> None:
     """
     draft = path.with_name(f"{path.name}.new")
     try:
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        with os.fdopen(handle, "wb") as file:
-            file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
+        write_synced(draft, data)
         if draft.read_bytes() != data:
             raise OperationalError(
                 f"write verification failed: {draft} does not read back as it was written"

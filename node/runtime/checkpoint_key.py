@@ -6,12 +6,11 @@ only restates the certified ledger and the core persists each statement before s
 `node.core.sync.checkpoints` decides what is signed.
 """
 
-import os
 import re
 import secrets
 from pathlib import Path
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire import bls
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.runtime.vote_signer import FileVoteSigner, read_private_file
@@ -67,16 +66,11 @@ def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
     """
     key = bls.SecretKey.from_random(secrets.token_bytes(48))
     try:
-        handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        create_private_file(path, f"{_HEADING}\n{key.to_bytes().hex()}\n".encode())
     except FileExistsError:
         raise OperationalError(
             f"{path} already exists. A checkpoint key is never overwritten."
         ) from None
-    with os.fdopen(handle, "wb") as file:
-        file.write(f"{_HEADING}\n{key.to_bytes().hex()}\n".encode())
-        file.flush()
-        os.fsync(handle)
-    sync_folder(path.parent)
     return key.public_key, key.prove_possession()
 
 

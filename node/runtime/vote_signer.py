@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import NodeId
 
@@ -56,14 +56,9 @@ def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
         encryption = BestAvailableEncryption(password)
     data = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)
     try:
-        handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        create_private_file(path, data)
     except FileExistsError:
         raise OperationalError(f"{path} already exists. A vote key is never overwritten.") from None
-    with os.fdopen(handle, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(handle)
-    sync_folder(path.parent)
     return key.public_key().public_bytes_raw()
 
 

@@ -21,7 +21,7 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import replace_file
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption
 from tallystick.node.storage.key_sources import START_OVER_ADVICE
@@ -211,7 +211,7 @@ class Keyring:
         invariant(len(data) <= RING_BYTES_MAX, "keyring exceeds the size limit", bytes=len(data))
         for name in FILES:
             try:
-                _replace(self._folder / name, data)
+                replace_file(self._folder / name, data)
             except OSError as error:
                 raise OperationalError(
                     f"cannot write the keyring {self._folder / name}: {error}"
@@ -286,15 +286,3 @@ def _opened(file: _File, key_encryption: KeyEncryption) -> _Ring | None:
 
 def _rewriting(ring: _Ring) -> bool:
     return any(entry.number < ring.retire_below for entry in ring.data_keys)
-
-
-def _replace(path: Path, data: bytes) -> None:
-    """Replace a file atomically, and sync both the file and its folder."""
-    draft = path.with_name(path.name + ".new")
-    handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(handle, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(handle)
-    draft.rename(path)
-    sync_folder(path.parent)

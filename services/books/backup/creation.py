@@ -12,11 +12,10 @@ from secrets import token_hex
 
 from sqlalchemy import Connection, inspect, select
 
-from tallystick.common.atomic_files import sync_folder, write_output
+from tallystick.common.atomic_files import sync_file, sync_folder, write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.backup import manifest
 from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, sha256_of
-from tallystick.services.books.backup.sqlite_store import sync_file
 from tallystick.services.books.backup.stores import Store
 from tallystick.services.books.tables import GENERATIONS
 from tallystick.services.personal_data.key_database import Keys

@@ -19,7 +19,7 @@ from sqlalchemy import Connection, NullPool, create_engine
 from sqlalchemy.engine import URL
 from sqlalchemy.exc import DatabaseError
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import sync_file, sync_folder
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.backup.manifest import Engine
 from tallystick.services.books.database import BUSY_MS, restore_marker
@@ -141,12 +141,6 @@ class SqliteStore:
 
     def _failure(self, error: Exception) -> OperationalError:
         return OperationalError(f"{self._path}: {sqlite_error_message(error) or error}")
-
-
-def sync_file(path: Path) -> None:
-    """Flush a file's contents to disk."""
-    with path.open("rb") as file:
-        os.fsync(file.fileno())
 
 
 def inherit_owner(path: Path, model: Path) -> None:
