@@ -106,7 +106,7 @@ async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: Runn
         text = str(till.shop.request("12.50", "USD", "order-1003"))
         await till.customer.pay_request(text)
         payment = await till.next()
-        with pytest.raises(NotSent, match=r"12\.50 USD are left"):
+        with pytest.raises(NotSent, match=r"only 12\.50 USD of this payment"):
             await till.shop.refund(payment, "12.51")
 
         first = await till.shop.refund(payment, "5.00", name="line-1")
@@ -150,7 +150,7 @@ async def test_a_payment_that_colleagues_gave_back_in_parts_is_refunded_already(
         assert isinstance(last, Settled)
         assert isinstance(rest, Settled)
         assert (rest.settled_before, rest.height) == (True, last.height)
-        with pytest.raises(NotSent, match=r"0\.00 USD are left"):
+        with pytest.raises(NotSent, match=r"only 0\.00 USD of this payment"):
             await till.shop.refund(payment, name="line-3")
 
 
@@ -216,7 +216,7 @@ async def test_a_request_may_wait_for_a_person_and_is_not_paid_again_meanwhile(
         assert isinstance(waits, Interim)
         assert again.reference == waits.reference
         assert decode(waits.receipt.transaction).valid_until_ms == request.until_ms
-        with pytest.raises(OutcomeUnknown, match="waits"):
+        with pytest.raises(OutcomeUnknown, match=r"is not final: .* it is held"):
             await customer.pay_request(request)
         assert await till.customer.let_go(waits)
         payment = await till.next()
