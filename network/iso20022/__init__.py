@@ -1,5 +1,7 @@
-"""ISO 20022 messages: read, checked, and given as values with one canonical form. Bytes in, values out. docs/reference/iso20022.md is their page.
+"""Parses, validates and writes ISO 20022 messages. See docs/reference/iso20022.md.
 
-`messages.read` is where it begins. A file goes through `encodings` (bytes to text), `xml_parser` (harmless XML), `documents` (headers and
-documents in whatever wrapper), `structure_notation` (which elements, in which order), `business_rules` (what schemas cannot say) and `values`.
+The entry point is `messages.read`. A file passes through `encodings` (bytes to text), `xml_parser`
+(safe XML), `messages` (headers and documents in any wrapper), `structure_notation` (elements and
+their order) and `business_rules` (checks beyond the schemas). The result is `values` and a
+canonical form.
 """

@@ -1,4 +1,4 @@
-"""Amounts of money: from ISO 20022's decimal text to minor units, with no digit lost."""
+"""Converts amounts between ISO 20022 decimal text and integer minor units, without loss."""
 
 from typing import Final
 
@@ -9,41 +9,44 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.money import decimals_of
 
 DECIMALS_MOST: Final = 5
-"""Decimals of any amount in a message: in these units amounts of several currencies can be added, as control sums do."""
+"""Maximum decimal places of any amount. Control sums add different currencies at this scale."""
 
 _SCALES: Final = [100_000, 10_000, 1_000, 100, 10, 1]
-"""By the decimals of a currency."""
+"""The factor from minor units to the control sum scale, indexed by a currency's decimal places."""
 
 
 def amount_of(text: str, currency: str, kind: Format) -> Amount | str:
-    """The amount, or the broken rule. `text` has an amount's form, and `currency` a currency's."""
+    """Parse an amount, or return the text of the rule that it violates.
+
+    `text` and `currency` must already be syntactically valid.
+    """
     fault = identifier_codes.currency_fault(currency, kind.past_currencies)
     if fault is not None:
         return f"is in {currency}, which {fault}"
     decimals = decimals_of(currency)
     whole, _, fraction = plain_number(text).partition(".")
     if len(fraction) > decimals:
-        return f"has more than the {decimals} decimals of {currency}"
+        return f"has too many decimal places: {currency} allows {decimals}"
     minor = int(whole + fraction.ljust(decimals, "0"))
     if minor > bounds.AMOUNT_MINOR_MAX:
-        return "is above the largest amount that the ledger has"
+        return "exceeds the maximum amount that the ledger supports"
     return Amount(currency, minor)
 
 
 def written(amount: Amount) -> str:
-    """The one spelling of an amount: with all decimals of its currency."""
+    """Format an amount canonically, with all of its currency's decimal places."""
     decimals = decimals_of(amount.currency)
     digits = str(amount.minor).rjust(decimals + 1, "0")
     return f"{digits[:-decimals]}.{digits[-decimals:]}" if decimals else digits
 
 
 def to_add(amount: Amount) -> int:
-    """The amount in units of five decimals, in which control sums add up amounts of any currencies."""
+    """Scale an amount to five decimal places, so that control sums can add different currencies."""
     return amount.minor * _SCALES[decimals_of(amount.currency)]
 
 
 def sum_of(text: str) -> int | None:
-    """A control sum in the same units; None if it has more decimals than amounts can add up to."""
+    """Parse a control sum, scaled to five decimal places, or return None if it has more."""
     whole, _, fraction = plain_number(text).partition(".")
     if len(fraction) > DECIMALS_MOST:
         return None

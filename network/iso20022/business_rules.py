@@ -1,7 +1,8 @@
-"""What schemas cannot say of a message: each rule looks at one element that has just ended, and yields what is broken in it.
+"""Validation rules that XML schemas cannot express. Each checks one element and yields its errors.
 
-From the usage guidelines that CBPR+ and market infrastructures share, and from what settlement needs: who pays whom, how much, when, under which id.
-Codes and check digits of single texts are judged by `field_formats`.
+The rules come from the usage guidelines that CBPR+ and market infrastructures share, and from the
+data that settlement needs: payer, payee, amount, date and id. `field_formats` validates the codes
+and check digits of single values.
 """
 
 import re
@@ -25,14 +26,16 @@ _PACS_009_VARIANTS: Final = ("", "CORE", "COV")
 """Suffixes that T2 appends to the name of a pacs.009 in the header's `MsgDefIdr`."""
 
 Broken = tuple[str, str | None, str]
-"""The path from the element on, the value, and the rule."""
+"""A rule violation: the path relative to the element, the value, and the error text."""
 
 Rule = Callable[[Element, Element], Iterator[Broken]]
-"""Is given the element, and the message that it stands in."""
+"""A function that checks an element, given the message that contains it."""
 
 
 def _address(address: Element, _: Element) -> Iterator[Broken]:
-    """Software that writes pain.001.001.03 predates the address rules, so they do not apply."""
+    """Check a postal address, except in pain.001.001.03, whose software predates the address
+    rules.
+    """
     if not address.namespace.endswith(PAIN_001_2009):
         lines = [line.text for line in address.all("AdrLine")]
         yield from address_faults(address.words("TwnNm"), address.words("Ctry"), lines)
@@ -41,20 +44,21 @@ def _address(address: Element, _: Element) -> Iterator[Broken]:
 def address_faults(town: str | None, country: str | None, lines: Sequence[str]) -> Iterator[Broken]:
     """Check that an address is structured or hybrid.
 
-    Town and country have their own fields, and at most two free lines do not repeat them.
+    Town and country must be in their own fields. At most two address lines are allowed, and they
+    must not repeat either.
     """
     for tag, text in (("TwnNm", town), ("Ctry", country)):
         if text is None:
             yield (
                 tag,
                 None,
-                "is missing: since November 2026 addresses need town and country in fields of their own",
+                "is missing: since November 2026, town and country must have their own fields",
             )
     if len(lines) > ADDRESS_LINES_MAX:
         yield (
             "AdrLine",
             None,
-            f"stands {len(lines)} times, and at most {ADDRESS_LINES_MAX} lines are allowed",
+            f"occurs {len(lines)} times, but at most {ADDRESS_LINES_MAX} lines are allowed",
         )
     if town is None or country is None:
         return
@@ -66,23 +70,23 @@ def address_faults(town: str | None, country: str | None, lines: Sequence[str]) 
             yield (
                 "AdrLine",
                 line,
-                "repeats the town or the country, which stand in fields of their own",
+                "repeats the town or country, which belong only in TwnNm and Ctry",
             )
 
 
 def _missing(element: Element, message: Element, *tags: str) -> Iterator[Broken]:
-    """What stands neither in the payment nor in the group's header."""
+    """Yield an error for each of `tags` that is in neither the payment nor the group header."""
     for tag in tags:
         if element.find(tag) is None and message.below_header(tag) is None:
-            yield tag, None, "is missing: payments are not settled without it"
+            yield tag, None, "is missing: it is required for settlement"
 
 
 def _payment(amount: str, uetr: str) -> Rule:
-    """The rules of a payment between banks."""
+    """Return the rule that checks an interbank payment's UETR, date, agents and amount."""
 
     def rule(payment: Element, message: Element) -> Iterator[Broken]:
         if payment.find(uetr) is None:
-            yield uetr, None, "is missing: payments are known by it from bank to bank"
+            yield uetr, None, "is missing: it is required to identify the payment between banks"
         yield from _missing(payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt")
         yield from _positive(payment, amount)
 
@@ -92,37 +96,37 @@ def _payment(amount: str, uetr: str) -> Rule:
 def _positive(payment: Element, path: str) -> Iterator[Broken]:
     found = payment.find(path)
     if found is not None and found.amount is not None and not found.amount.minor:
-        yield path, found.text, "is nothing: a payment moves money"
+        yield path, found.text, "must be greater than zero"
 
 
 def _order(order: Element, _: Element) -> Iterator[Broken]:
     yield from _positive(order, "Amt/InstdAmt")
     yield from _positive(order, "Amt/EqvtAmt/Amt")
     if order.find("ChqInstr") is not None:
-        yield "ChqInstr", None, "asks for a cheque, and only transfers are taken"
+        yield "ChqInstr", None, "requests a cheque, but only credit transfers are supported"
 
 
 def _totals(element: Element, prefix: str) -> Iterator[Broken]:
-    """Count and control sum, as the sender has them, against what is there."""
+    """Check the stated `NbOfTxs` and `CtrlSum` against the actual payments."""
     count, total = element.find(f"{prefix}NbOfTxs"), element.find(f"{prefix}CtrlSum")
     if count is not None and count.text != str(element.payments):
         yield (
             f"{prefix}NbOfTxs",
             count.text,
-            f"is not the number of payments, which is {element.payments}",
+            f"does not match the number of payments, which is {element.payments}",
         )
     if (
         total is not None
         and element.total is not None
         and amounts.sum_of(total.text) != element.total
     ):
-        yield f"{prefix}CtrlSum", total.text, "is not the sum of the payments' amounts"
+        yield f"{prefix}CtrlSum", total.text, "does not match the sum of the payment amounts"
 
 
 def _batch(batch: Element, _: Element) -> Iterator[Broken]:
     yield from _totals(batch, "")
     if batch.words("PmtMtd") == "CHK":
-        yield "PmtMtd", "CHK", "asks for cheques, and only transfers are taken"
+        yield "PmtMtd", "CHK", "requests cheques, but only credit transfers are supported"
 
 
 def _initiation(message: Element, _: Element) -> Iterator[Broken]:
@@ -130,7 +134,7 @@ def _initiation(message: Element, _: Element) -> Iterator[Broken]:
 
 
 def _one_payment(total: str) -> Rule:
-    """The rules of a message that moves money between banks: it holds one payment."""
+    """Return the rule that an interbank message has exactly one payment and matching totals."""
 
     def rule(message: Element, _: Element) -> Iterator[Broken]:
         yield from _totals(message, "GrpHdr/")
@@ -138,41 +142,51 @@ def _one_payment(total: str) -> Rule:
             yield (
                 "GrpHdr/NbOfTxs",
                 None,
-                f"is missing its one payment: the message holds {message.payments}",
+                f"must be 1: only one payment per message is supported, not {message.payments}",
             )
         stated = message.find(f"GrpHdr/{total}")
         if stated is None or stated.amount is None or message.total is None:
             return
         if amounts.to_add(stated.amount) != message.total:
-            yield f"GrpHdr/{total}", stated.text, "is not the sum of the payments' amounts"
+            yield f"GrpHdr/{total}", stated.text, "does not match the sum of the payment amounts"
 
     return rule
 
 
 def _about_payments(tag: str) -> Rule:
-    """The rules of a message that asks something about payments: it names them."""
+    """Return the rule that a message about earlier payments lists each of them in a `tag`
+    element.
+    """
 
     def rule(message: Element, _: Element) -> Iterator[Broken]:
         if message.find(tag) is None:
-            yield tag, None, "is missing: name each payment, also when all of a message are meant"
+            yield (
+                tag,
+                None,
+                "is missing: list each payment, even when referring to a whole message",
+            )
 
     return rule
 
 
 def _named(payment: Element, _: Element) -> Iterator[Broken]:
     if payment.find("OrgnlUETR") is None:
-        yield "OrgnlUETR", None, "is missing: payments are known by it from bank to bank"
+        yield "OrgnlUETR", None, "is missing: it is required to identify the payment between banks"
 
 
 def _named_status(payment: Element, message: Element) -> Iterator[Broken]:
-    """Customers' orders need no UETR, so neither does the answer to one."""
+    """Require a UETR in a payment status, unless it is for a customer's order, which needs none."""
     if not (payment.words("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
         yield from _named(payment, message)
 
 
 def _status_report(message: Element, _: Element) -> Iterator[Broken]:
     if message.find("TxInfAndSts") is None and message.find("OrgnlGrpInfAndSts/GrpSts") is None:
-        yield "TxInfAndSts", None, "is missing: the report says nothing of any payment"
+        yield (
+            "TxInfAndSts",
+            None,
+            "is missing: the report must contain a payment status or a group status",
+        )
 
 
 def _recall(message: Element, _: Element) -> Iterator[Broken]:
@@ -203,7 +217,7 @@ RULES: Final[dict[str, Rule]] = {
     "Cancellation": _about_payments("TxInfAndSts"),
     "Resolution": _about_payments("CxlDtls"),
 }
-"""By the group's name in `message_definitions`."""
+"""The rules, by group name in `message_definitions`."""
 
 PAYMENTS: Final[dict[str, tuple[str, ...]]] = {
     "CustomerPayment": ("IntrBkSttlmAmt",),
@@ -211,7 +225,7 @@ PAYMENTS: Final[dict[str, tuple[str, ...]]] = {
     "ReturnedPayment": ("RtrdIntrBkSttlmAmt",),
     "Order": ("Amt/InstdAmt", "Amt/EqvtAmt/Amt"),
 }
-"""The groups that are payments, and where their amount stands."""
+"""The groups that are payments, and the paths at which their amount may be."""
 
 SUMS: Final = {
     "CustomerTransfer": "CdtTrfTxInf",
@@ -220,15 +234,21 @@ SUMS: Final = {
     "Batch": "CdtTrfTxInf",
     "Initiation": "PmtInf",
 }
-"""The groups whose payments are counted and summed up, and the children that these stand in."""
+"""The groups whose payments are counted and summed, and the child tag that contains them."""
 
 
 def disagreements(header: Header, definition: str, content: Content | None) -> Iterator[Broken]:
-    """Where header and document contradict each other. Paths begin at the header."""
+    """Yield the contradictions between a header and its document, with paths relative to the
+    header.
+    """
     variant = header.definition.removeprefix(definition)
     allowed = _PACS_009_VARIANTS if definition == "pacs.009.001.08" else ("",)
     if not header.definition.startswith(definition) or variant not in allowed:
-        yield "MsgDefIdr", header.definition, f"contradicts the document, which is a {definition}"
+        yield (
+            "MsgDefIdr",
+            header.definition,
+            f"does not match the document, which is a {definition}",
+        )
     elif (
         variant and isinstance(content, BankTransfer) and (variant == "COV") != bool(content.covers)
     ):
@@ -236,13 +256,13 @@ def disagreements(header: Header, definition: str, content: Content | None) -> I
         yield (
             "MsgDefIdr",
             header.definition,
-            f"contradicts the document, which {has} UndrlygCstmrCdtTrf",
+            f"does not match the document, which {has} UndrlygCstmrCdtTrf",
         )
     if definition == "pacs.009.001.08" and ".adv" in (header.service or ""):
         yield (
             "BizSvc",
             header.service,
-            "says that this is an advice, which moves no money: only core and cover payments are taken",
+            "indicates an advice, which moves no funds: send a core or cover payment",
         )
     if (
         isinstance(content, BankTransfer)
@@ -252,12 +272,12 @@ def disagreements(header: Header, definition: str, content: Content | None) -> I
         yield (
             "BizSvc",
             header.service,
-            "says that this is a cover payment, and the document has no UndrlygCstmrCdtTrf",
+            "indicates a cover payment, but the document has no UndrlygCstmrCdtTrf",
         )
     if not isinstance(content, CustomerTransfer | BankTransfer | Return):
         return
     sides = [("Fr", header.sender, content.instructing, "InstgAgt")]
-    if content.settlement_method != "CLRG":  # else it may be the clearing system's
+    if content.settlement_method != "CLRG":  # with CLRG, it may be the clearing system
         sides.append(("To", header.receiver, content.instructed, "InstdAgt"))
     for tag, outside, inside, name in sides:
         if (
@@ -266,9 +286,9 @@ def disagreements(header: Header, definition: str, content: Content | None) -> I
             and inside.bic
             and _head_office(outside.bic) != _head_office(inside.bic)
         ):
-            yield tag, outside.bic, f"contradicts the document, whose {name} is {inside.bic}"
+            yield tag, outside.bic, f"does not match the document, whose {name} is {inside.bic}"
 
 
 def _head_office(bic: str) -> str:
-    """A BIC of 8 characters names the head office, and so does one whose branch is three times X."""
+    """Strip the branch code from a BIC if it denotes the head office."""
     return bic[:8] if bic[8:] == 3 * "X" else bic

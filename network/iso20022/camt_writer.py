@@ -1,8 +1,8 @@
-"""Writes what a bank tells of an account: camt.052 within the day, camt.053 for a day that is over, camt.054 for single entries.
+"""Writes intraday reports (camt.052), statements (camt.053) and entry notifications (camt.054).
 
-A message holds one report, of one account in one currency. A long one comes on several pages, each a message that adds up by itself: opening
-balance + entries = closing balance. Those between two pages are marked as intermediate (INTM), as CBPR+ has it. Not here: what happened
-(`services.iso.account_reports`).
+Each message reports one account in one currency. A long report is split into pages, each of which
+is a message that balances: opening balance + entries = closing balance. Balances between pages are
+marked as intermediate (INTM), as in CBPR+. `services.iso.account_reports` provides the data.
 """
 
 from collections.abc import Sequence
@@ -35,12 +35,12 @@ _TAGS: Final = {
     CLOSED_DAY: ("BkToCstmrStmt", "Stmt", "StmtPgntn"),
     SINGLE: ("BkToCstmrDbtCdtNtfctn", "Ntfctn", "NtfctnPgntn"),
 }
-"""Of the message, of its report, and of the report's page."""
+"""The tags of the message, the report and the pagination element, by message name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Money:
-    """What the amounts of a report are in."""
+    """The currency of a report and its number of decimal places."""
 
     currency: str
     decimals: int
@@ -48,31 +48,33 @@ class Money:
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """What was in the account."""
+    """An account balance in a report."""
 
     kind: str
-    """OPBD opening, CLBD closing, ITBD in between, CLAV and ITAV what can be spent."""
+    """The type: OPBD (opening), CLBD (closing), ITBD (interim), or CLAV and ITAV (available)."""
     minor: int
     at: date | datetime
     is_intermediate: bool = False
-    """Between two pages."""
+    """Whether this is a balance between two pages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A payment that came in or went out."""
+    """A booked credit or debit in a report."""
 
     reference: str
-    """What the bank calls it: the same in reports, notifications and statuses."""
+    """The bank's reference for the entry, which is the same in reports, notifications and
+    statuses.
+    """
     moved_minor: int
-    """Negative if it went out."""
+    """The amount in minor units, negative for a debit."""
     booked: datetime
     details: Details
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """The message that asked for a report."""
+    """Identifies the message that requested a report."""
 
     message_id: str
     name: str
@@ -87,7 +89,7 @@ class Report:
     """`WITHIN_DAY`, `CLOSED_DAY` or `SINGLE`."""
     message_id: str
     report_id: str
-    """The same on all its pages."""
+    """The report's id, which is the same on all of its pages."""
     created: datetime
     account: Account
     money: Money
@@ -96,14 +98,17 @@ class Report:
     begin: datetime | None = None
     end: datetime | None = None
     sequence: int | None = None
-    """One more for each day."""
+    """The sequence number, which increases by one each day."""
     page: int = 1
     is_last: bool = True
     asked: Asked | None = None
 
 
 def report_file(servicer: Agent, report: Report, header: str = "") -> bytes:
-    """The whole file. `servicer` is our bank, `header` a business application header, if there shall be one."""
+    """Return the XML file for one page of a report.
+
+    `servicer` is the reporting bank, and `header` is an optional business application header.
+    """
     message, part, pages = _TAGS[report.name]
     pagination = (
         leaf("PgNb", str(report.page)) + f"<LastPgInd>{_yes(report.is_last)}</LastPgInd>"
@@ -141,13 +146,15 @@ def _yes(value: bool) -> str:
 
 
 def _own_account(servicer: Agent, report: Report) -> str:
-    """The account with its bank, which only this place has room for."""
+    """Return the `Acct` element of a report, the only account element that includes its
+    servicer.
+    """
     plain = account("Acct", report.account).removesuffix("</Acct>")
     return f"{plain}{agent('Svcr', servicer)}</Acct>"
 
 
 def _amount(money: Money, minor: int, tag: str = "Amt") -> str:
-    """An amount, and which way it goes."""
+    """Return an amount element followed by its credit/debit indicator."""
     text = format_amount(abs(minor), money.decimals)
     way = "DBIT" if minor < 0 else "CRDT"
     return f'<{tag} Ccy="{money.currency}">{text}</{tag}><CdtDbtInd>{way}</CdtDbtInd>'
@@ -168,7 +175,7 @@ def _balance(money: Money, balance: Balance) -> str:
 
 
 def _summary(report: Report) -> str:
-    """How many entries there are, and their sums, as far as a sum has room for its digits."""
+    """Return the entry counts and sums. A sum with more than 18 digits is omitted."""
 
     def total(tag: str, amounts: Sequence[int]) -> str:
         text = format_amount(sum(map(abs, amounts)), report.money.decimals)
@@ -228,7 +235,7 @@ def _references(details: Details, own: str) -> str:
 
 
 def _told(details: Details, booked: datetime) -> str:
-    """Who paid whom, and what for."""
+    """Return an entry's parties, agents, purpose, remittance information and return reason."""
     returned = details.returned
     return "".join(
         (

@@ -1,8 +1,10 @@
-"""Writes a message in its one canonical form: the same content gives the same bytes, however a bank's software spells it.
+"""The canonical form of a message, in which equal content gives equal bytes regardless of
+formatting.
 
-The form is that of Exclusive XML Canonicalization (W3C) without comments, of a document that has no white space between elements, one default
-namespace instead of prefixes, and one spelling of each number, amount, moment and truth value (`field_formats`). The header is no part of it: a
-message that is sent again has another one.
+It is Exclusive XML Canonicalization (W3C) without comments, applied to a document that has no
+whitespace between elements, one default namespace instead of prefixes, and normalized numbers,
+amounts, times and booleans (`field_formats`). The header is excluded, because a resent message has
+a different one.
 """
 
 from collections.abc import Collection
@@ -15,7 +17,7 @@ _ATTRIBUTE = str.maketrans(
 
 
 class Writer:
-    """Takes a message's elements one after the other. `content` is the whole then."""
+    """Builds the canonical form of a message incrementally, one element at a time."""
 
     def __init__(self) -> None:
         self._pieces: list[str] = []
@@ -25,7 +27,11 @@ class Writer:
     def start(
         self, tag: str, namespace: str | None = None, attributes: Collection[tuple[str, str]] = ()
     ) -> None:
-        """Begin an element. `namespace` is given where it is another one than around it; attributes are named as Expat does."""
+        """Write a start tag.
+
+        Pass `namespace` only if it differs from the parent's. Attribute names are in Expat's
+        format.
+        """
         if namespace is None and not attributes:
             self._pieces.append(f"<{tag}>")
             return
@@ -50,7 +56,9 @@ class Writer:
         self._pieces.append(f"</{tag}>")
 
     def settle(self) -> None:
-        """Turn what was written into bytes, which take a tenth of the room. Call it now and then."""
+        """Encode the pending text as bytes, which use a tenth of the memory. Call this
+        periodically.
+        """
         self._written += "".join(self._pieces).encode()
         self._pieces.clear()
 
@@ -59,23 +67,25 @@ class Writer:
         return bytes(self._written)
 
     def take(self) -> bytes:
-        """What was written since the last call. It is forgotten here, but for its hash."""
+        """Return and discard the bytes written since the last call, adding them to the running
+        hash.
+        """
         taken = self.content()
         self._written.clear()
         self._hashed.update(taken)
         return taken
 
     def hash_of_taken(self) -> bytes:
-        """SHA-256 of the whole, after the last `take`."""
+        """Return the SHA-256 of all bytes that `take` has returned."""
         return self._hashed.digest()
 
 
 def _order(attribute: tuple[str, str]) -> tuple[str, str]:
-    """By namespace, then by name."""
+    """Return the sort key of an attribute: its namespace, then its name."""
     space, _, local = attribute[0].rpartition(" ")
     return space, local
 
 
 def content_hash(canonical: bytes) -> bytes:
-    """32 bytes: SHA-256 of the canonical form."""
+    """Return the 32-byte SHA-256 of a canonical form."""
     return sha256(canonical).digest()

@@ -1,6 +1,7 @@
-"""Reads one AppHdr or Document, element by element: checks it, turns it into a value, and writes its canonical form on the way.
+"""Validates one AppHdr or Document in a single pass, building its value and canonical form.
 
-Only the elements between the current one and the root are held, and those below a payment until it ends.
+Only the path from the root to the current element, and the current payment's subtree, are kept in
+memory.
 """
 
 from typing import Final
@@ -16,19 +17,21 @@ from tallystick.network.iso20022.xml_element import Element
 
 _INSTANCE: Final = "http://www.w3.org/2001/XMLSchema-instance "
 _HINTS: Final = {f"{_INSTANCE}schemaLocation", f"{_INSTANCE}noNamespaceSchemaLocation"}
-"""Attributes that tell editors where a schema lies. They say nothing about the message."""
+"""Attributes that give a schema's location. They are not part of the message's content."""
 
 _TOLD: Final = "OriginalPayment"
-"""A copy of an earlier payment, whose addresses were in order then."""
+"""The group that quotes an earlier payment, whose addresses were valid when it was made."""
 
 
 class Reading:
-    """What was found so far in one AppHdr or Document."""
+    """The streaming validator for one AppHdr or Document, with the errors found so far."""
 
     def __init__(
         self, root: str, namespace: str, content: Group, line: int, in_orders: bool = False
     ) -> None:
-        """`in_orders`: the message is a pain.001 whose orders are taken while it is read, and not kept."""
+        """Start reading. With `in_orders`, a pain.001's orders are passed on as they end, and not
+        kept.
+        """
         self.line = line
         self.faults: list[Fault] = []
         self.faults_more = 0
@@ -43,7 +46,7 @@ class Reading:
         self._misfits = 0
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
-        """An element begins."""
+        """Handle a start tag."""
         above = self._stack[-1]
         self._no_text(above)
         if name.startswith(self._prefix):
@@ -53,11 +56,11 @@ class Reading:
         element = Element(tag, FREE, line, namespace=namespace, misfits_before=self._misfits)
         self._stack.append(element)
         if isinstance(above.content, Format):
-            self._misfit("stands within a text")
+            self._misfit("is not allowed inside a text element")
         elif not above.content.free:
             part = above.content.parts.get(tag) if namespace == self._namespace else None
             if part is None:
-                self._misfit(f"is unknown here: {_expected(above)}")
+                self._misfit(f"is not allowed here: {_expected(above)}")
             else:
                 element.content = part.content
                 self._place(above, part)
@@ -78,7 +81,7 @@ class Reading:
         self._texts.append(piece)
 
     def end(self) -> bool:
-        """The current element ends. True if it was the root."""
+        """Handle an end tag, and return whether it closed the root element."""
         element = self._stack[-1]
         content = element.content
         if isinstance(content, Format):
@@ -108,7 +111,7 @@ class Reading:
                 self.orders.ends(element, above, self._stack[1], not self.faults)
             above.sum_up([element])
         elif isinstance(above.content, Group) and above.content.free:
-            above.children = [element]  # that there is one is all that anybody asks
+            above.children = [element]  # only the existence of a child matters
         else:
             above.children.append(element)
         return False
@@ -116,7 +119,9 @@ class Reading:
     def tell(
         self, element: str, value: str | None, rule: str, line: int, structural: bool = False
     ) -> None:
-        """Add a fault, or count it if there are many."""
+        """Record a validation error, or only count it once the limit of listed errors is
+        reached.
+        """
         if len(self.faults) == bounds.FAULTS_MAX:
             self.faults_more += 1
             return
@@ -134,39 +139,46 @@ class Reading:
         self.tell(self._path() + below, value, rule, self._stack[-1].line, structural=True)
 
     def _no_text(self, element: Element) -> None:
-        """Refuse text beside elements. White space there says nothing."""
+        """Report any text between child elements, ignoring whitespace."""
         if self._texts:
             text = "".join(self._texts)
             self._texts.clear()
             if text.strip(" \t\r\n"):
-                self._misfit("has text beside its elements", text.strip())
+                self._misfit(
+                    "is not allowed here: this element may contain only other elements",
+                    text.strip(),
+                )
 
     def _place(self, above: Element, part: Part) -> None:
-        """Judge whether this part may follow what stands before it."""
+        """Check that a child element is in the right position and does not occur too often."""
         group = above.content
         if not isinstance(group, Group):
             return
         if part.place == above.place:
             above.times += 1
             if above.times > part.most:
-                self._misfit(f"stands more than {_times(part.most)}")
+                self._misfit(f"occurs more than {_times(part.most)}")
             return
         before, above.times = above.place, 1
         if group.choice:
             above.place = part.place
             if before >= 0:
-                self._misfit("stands beside another choice, and only one is allowed")
+                self._misfit(
+                    "conflicts with an earlier element: only one of the alternatives is allowed"
+                )
             return
         if part.place < before:
-            self._misfit(f"stands too late: it belongs before {self._later(above, part)}")
+            self._misfit(f"is out of order: it must come before {self._later(above, part)}")
             return
         above.place = part.place
         for missing in group.required:
             if before < missing.place < part.place:
-                self._misfit(f"stands where {missing.tag} is missing")
+                self._misfit(f"must be preceded by {missing.tag}, which is missing")
 
     def _later(self, above: Element, part: Part) -> str:
-        """The first element that stands before a part and belongs after it. It is looked for only if the fault will be listed."""
+        """Return the first earlier sibling that should follow `part`, or "" if the error is not
+        listed.
+        """
         group = above.content
         if len(self.faults) == bounds.FAULTS_MAX or not isinstance(group, Group):
             return ""
@@ -174,7 +186,7 @@ class Reading:
         return next(later, next(reversed(group.parts)))
 
     def _complete(self, element: Element, group: Group) -> None:
-        """Judge whether an element that ends lacks something."""
+        """Report the required children that are missing at the end of an element."""
         if group.choice:
             if element.place < 0:
                 self._misfit(f"is empty: {_expected(element)}")
@@ -192,15 +204,15 @@ class Reading:
                 and element.currency.isascii()
                 and element.currency.isupper()
             ):
-                self._misfit("has no currency such as EUR in its attribute Ccy", currency)
+                self._misfit("requires a Ccy attribute with a currency code such as EUR", currency)
                 element.currency = ""
         elif currency is not None:
-            self._misfit("has an attribute Ccy, which only amounts have", currency)
+            self._misfit("is in a Ccy attribute, which is allowed only on amounts", currency)
         for name in others.keys() - _HINTS:
-            self._misfit(f"has an attribute {name.rpartition(' ')[2]}, which it cannot have")
+            self._misfit(f"has the attribute {name.rpartition(' ')[2]}, which is not allowed")
 
     def _judge(self, element: Element, kind: Format) -> None:
-        """Check a text, and bring it into its canonical spelling."""
+        """Validate an element's text and convert it to its canonical form."""
         text = element.text
         misfit = kind.misfit(text)
         if misfit is not None:
@@ -220,7 +232,7 @@ class Reading:
             element.text = kind.plain(text)
 
     def _finish(self, element: Element, group: Group) -> None:
-        """Sum up payments, apply the rules, and turn parts into values."""
+        """Complete a group: sum its payments, apply its business rules and build its value."""
         name = group.name
         if name in PAYMENTS:
             amount = next(
@@ -243,30 +255,30 @@ class Reading:
             self.writer.settle()
 
     def _is_told(self, name: str) -> bool:
-        """Whether this is an address of an earlier payment."""
+        """Return whether the group is an address inside a quoted original payment."""
         return name == "Address" and any(
             isinstance(each.content, Group) and each.content.name == _TOLD for each in self._stack
         )
 
 
 def _cut_group(element: Element) -> str:
-    """The element's group if it is not kept, else nothing."""
+    """Return the element's group name if it is a pain.001 batch or order, otherwise ""."""
     content = element.content
     return content.name if isinstance(content, Group) and content.name in CUT else ""
 
 
 def _place_of(element: Element, group: Group) -> int:
-    """Where an element belongs in the group; before all others if it is unknown there."""
+    """Return an element's position in its group's sequence, or -1 if it does not belong there."""
     part = group.parts.get(element.tag)
     return -1 if part is None else part.place
 
 
 def _expected(element: Element) -> str:
-    """What a group takes, in words."""
+    """Describe the children that an element allows, for an error message."""
     tags = list(element.content.parts) if isinstance(element.content, Group) else []
     if len(tags) > 8:
-        return f"{element.tag} has no such element"
-    return f"{element.tag} has {', '.join(tags)}"
+        return f"see the schema for the elements that {element.tag} allows"
+    return f"{element.tag} allows {', '.join(tags)}"
 
 
 def _times(most: int) -> str:

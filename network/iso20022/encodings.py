@@ -1,6 +1,7 @@
-"""Turns the bytes of an XML file into text, strictly: a byte order mark counts first, then the declared encoding, then UTF-8 (XML 1.0, appendix F).
+"""Decodes an XML file strictly, by its byte order mark, else its declared encoding, else UTF-8.
 
-Nothing is guessed. Where the bytes contradict the declaration, the error names the line and the likely cause: a name would change silently otherwise.
+This follows XML 1.0, appendix F. The encoding is never guessed, because that could silently change
+a name. If the bytes contradict the declaration, the error gives the line and the likely cause.
 """
 
 import codecs
@@ -10,7 +11,7 @@ from typing import Final
 from tallystick.network.iso20022.errors import Unreadable
 
 HEAD_BYTES: Final = 1_024
-"""Within these a declaration ends."""
+"""The XML declaration must end within this many bytes."""
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -23,11 +24,11 @@ _MARKS: Final = (
 )
 
 _FOREIGN: Final = (
-    (b"PK\x03\x04", "a ZIP archive: unpack it first"),
-    (b"\x1f\x8b", "compressed with gzip: unpack it first"),
+    (b"PK\x03\x04", "a ZIP archive: extract it first"),
+    (b"\x1f\x8b", "compressed with gzip: decompress it first"),
     (b"%PDF", "a PDF"),
-    (b"{1:", "a SWIFT MT message, not an ISO 20022 one"),
-    (b"\x4c\x6f\xa7\x94", "in EBCDIC: save it as UTF-8"),
+    (b"{1:", "a SWIFT MT message, not an ISO 20022 message"),
+    (b"\x4c\x6f\xa7\x94", "encoded in EBCDIC: save it as UTF-8"),
     (b"{", "JSON, not XML"),
 )
 
@@ -46,10 +47,14 @@ _KNOWN: Final = re.compile(r"utf-8|ascii|iso8859-\d+|cp125\d")
 
 
 class Decoder:
-    """Text of one file, from bytes that come in pieces. `Unreadable` for a byte that the encoding does not have."""
+    """Incrementally decodes one file, raising `Unreadable` for bytes that are invalid in its
+    encoding.
+    """
 
     def __init__(self, head: bytes) -> None:
-        """`head` is how the file begins: HEAD_BYTES of it, or all of a shorter one."""
+        """Detect the encoding from `head`: the file's first `HEAD_BYTES`, or all of a shorter
+        file.
+        """
         self.name, self._declared = _encoding_of(head)
         self._decoder = codecs.getincrementaldecoder(self.name)("strict")
         single = _SINGLE_BYTE.fullmatch(self.name)
@@ -58,7 +63,7 @@ class Decoder:
         self._line = 1
 
     def decode(self, piece: bytes, last: bool = False) -> str:
-        """The text of the next piece."""
+        """Decode the next chunk of the file. Set `last` for the final one."""
         if self._as_utf8 is not None:
             self._doubt(piece, last)
         try:
@@ -67,23 +72,27 @@ class Decoder:
             line = self._line + error.object[: error.start].count(b"\n")
             if "end of data" in error.reason or "truncated" in error.reason:
                 raise Unreadable(
-                    f"The file ends within a character: it was cut short (line {line})."
+                    f"The file is truncated: it ends in the middle of a character (line {line})."
                 ) from None
             raise Unreadable(
-                f"Line {line} has the byte 0x{error.object[error.start]:02X}, which is not {self._declared}: "
-                "the file was saved in another encoding than it says. Save it as UTF-8."
+                f"Line {line} contains the byte 0x{error.object[error.start]:02X}, which is "
+                f"invalid in {self._declared}: the file was saved in a different encoding than "
+                "it declares. Save it as UTF-8."
             ) from None
         if self.name.startswith("iso8859-") and (found := re.search("[\x80-\x9f]", text)):
             line = self._line + text.count("\n", 0, found.start())
             raise Unreadable(
-                f"Line {line} has the byte 0x{ord(found[0]):02X}, which has no letter in {self._declared}: "
-                f"the file was probably saved as {_WINDOWS.get(self.name, 'windows-1252')}. Save it as UTF-8."
+                f"Line {line} contains the byte 0x{ord(found[0]):02X}, which is not a "
+                f"printable character in {self._declared}: the file was probably saved as "
+                f"{_WINDOWS.get(self.name, 'windows-1252')}. Save it as UTF-8."
             )
         self._line += text.count("\n")
         return text
 
     def _doubt(self, piece: bytes, last: bool) -> None:
-        """Refuse a file that declares one byte a letter, and is UTF-8 from its first letter to its last."""
+        """Reject a file that declares a single-byte encoding but is entirely valid, non-ASCII
+        UTF-8.
+        """
         self._beyond_ascii = self._beyond_ascii or not piece.isascii()
         try:
             if self._as_utf8 is not None:
@@ -93,14 +102,17 @@ class Decoder:
             return
         if last and self._beyond_ascii:
             raise Unreadable(
-                f"The file declares {self._declared}, and its letters are UTF-8: names would change. Declare UTF-8."
+                f"The file declares {self._declared} but is encoded in UTF-8, which would "
+                "corrupt names. Change the declaration to UTF-8."
             )
 
 
 def same_letters(name: str, declared: str | None) -> bool:
-    """Whether a document with this declaration may stand in a file that is read in the encoding `name`."""
+    """Return whether a document's declared encoding is compatible with the file's encoding
+    `name`.
+    """
     if name.startswith("utf-16"):
-        return True  # its byte order mark has said so for the whole file
+        return True  # the byte order mark applies to the whole file
     try:
         return codecs.lookup(declared or "utf-8").name in (name, "ascii")
     except LookupError:
@@ -108,11 +120,11 @@ def same_letters(name: str, declared: str | None) -> bool:
 
 
 def _encoding_of(head: bytes) -> tuple[str, str]:
-    """Python's name of a file's encoding, and the name that people know it by."""
+    """Detect a file's encoding, and return its Python codec name and its display name."""
     for mark, name in _MARKS:
         if head.startswith(mark):
             if not name:
-                raise Unreadable("The file is in UTF-32: save it as UTF-8.")
+                raise Unreadable("The file is encoded in UTF-32: save it as UTF-8.")
             return name, "UTF-8" if name == "utf-8" else "UTF-16"
     for mark, what in _FOREIGN:
         if head.lstrip().startswith(mark):
@@ -122,12 +134,15 @@ def _encoding_of(head: bytes) -> tuple[str, str]:
         return "utf-8", "UTF-8"
     declared = found[1].decode("ascii")
     if declared.lower().startswith("utf-16"):
-        # Its declaration could be read byte by byte, so it is no UTF-16: a program has converted the text and left the line.
+        # The declaration was readable as ASCII, so this is not UTF-16. A program has converted the
+        # file without updating it.
         return "utf-8", "UTF-8"
     try:
         name = codecs.lookup(declared).name
     except LookupError:
         name = ""
     if not _KNOWN.fullmatch(name):
-        raise Unreadable(f"The file declares the encoding {declared}: save it as UTF-8.")
+        raise Unreadable(
+            f"The file declares the unsupported encoding {declared}: save it as UTF-8."
+        )
     return name, declared

@@ -1,4 +1,4 @@
-"""What a payment's message tells of the entry that it makes in an account: ids, who pays whom, and what for."""
+"""Extracts the details of a report entry from a payment message: ids, parties and purpose."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -12,7 +12,7 @@ NO_IDS: Final = PaymentIds(None, None, None, None)
 
 @dataclass(frozen=True, slots=True)
 class Details:
-    """The payment behind an entry, as far as anybody knows it."""
+    """The known details of the payment behind a report entry."""
 
     ids: PaymentIds = NO_IDS
     message_id: str | None = None
@@ -26,13 +26,18 @@ class Details:
     purpose: str | None = None
     remittance: Remittance | None = None
     returned: Reason | None = None
-    """Why money came back."""
+    """The return reason, if the payment is a return."""
     family: str = "DMCT"
-    """Sub-family of the bank transaction code: DMCT a customer's transfer, FICT a bank's, RRTN a return, BOOK within one bank, OTHR."""
+    """The sub-family of the bank transaction code: DMCT (customer transfer), FICT (bank transfer),
+    RRTN (return), BOOK (within one bank) or OTHR.
+    """
 
 
 def details_of(message: Message, order: int = 1) -> Details:
-    """What a message says of its payment. `order` counts those of a pain.001 from 1 on, and says nothing where it holds one alone."""
+    """Return the details of a message's payment.
+
+    `order` is the 1-based index of an order in a pain.001, and is ignored if there is only one.
+    """
     content = message.content
     match content:
         case values.CustomerTransfer() | values.BankTransfer():
@@ -76,4 +81,4 @@ def details_of(message: Message, order: int = 1) -> Details:
                 ordered.remittance,
             )
         case _:
-            raise TypeError(f"a {message.name} pays nobody")
+            raise TypeError(f"{message.name} is not a payment message")

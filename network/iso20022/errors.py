@@ -1,4 +1,4 @@
-"""What is wrong with a message, in sentences that name the element, the value and the rule."""
+"""Validation errors for ISO 20022 messages, which name the element, the value and the rule."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -8,17 +8,19 @@ VALUE_LENGTH_SHOWN_MAX: Final = 60
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One broken rule."""
+    """A validation error in one element of a message."""
 
     element: str
-    """Its path, such as `FIToFICstmrCdtTrf/CdtTrfTxInf[2]/PmtId/UETR`."""
+    """The element's path, such as `FIToFICstmrCdtTrf/CdtTrfTxInf[2]/PmtId/UETR`."""
     value: str | None
-    """What stands there, or how it begins if it is long; None if the fault is no value's, such as an element that is missing."""
+    """The invalid value, truncated if it is long. None if there is none, as for a missing
+    element.
+    """
     rule: str
-    """The rest of the sentence, beginning with a verb: "is not a BIC"."""
+    """The rest of the error sentence, starting with a verb: "is not a BIC"."""
     line: int
     structural: bool = False
-    """A schema finds it, too."""
+    """Whether XML schema validation would also find this error."""
 
     def __str__(self) -> str:
         shown = "" if self.value is None else f" {self.value!r}"
@@ -26,7 +28,9 @@ class Fault:
 
 
 class Unreadable(Exception):
-    """A file of which nothing is taken: it is no harmless XML, it was cut short, or it is beyond a bound."""
+    """A whole file is rejected because it is malformed or unsafe XML, truncated, or over a
+    limit.
+    """
 
     def __init__(self, sentence: str) -> None:
         super().__init__(sentence)
@@ -34,7 +38,7 @@ class Unreadable(Exception):
 
 
 def shortened(value: str) -> str:
-    """The beginning of a value that is too long for a sentence."""
+    """Truncate a long value for display in an error message."""
     if len(value) <= VALUE_LENGTH_SHOWN_MAX:
         return value
     return value[:VALUE_LENGTH_SHOWN_MAX] + "…"

@@ -1,6 +1,7 @@
-"""What a text may be: each format is judged twice, as a schema would (`misfit`) and by what schemas cannot say (`fault`).
+"""Formats of text fields, each with a schema-level check (`misfit`) and a semantic one (`fault`).
 
-`plain` gives the one spelling that the canonical form has. Amounts need their currency, so `amounts` judges those.
+`plain` normalizes a value for the canonical form. Amounts depend on their currency, so `amounts`
+validates them.
 """
 
 import re
@@ -14,9 +15,9 @@ from typing import Final
 from tallystick.network.iso20022 import identifier_codes
 
 FREE_TEXT_LENGTH: Final = 70
-"""Fields that take as much or more hold people's words. Shorter ones are ids and codes."""
+"""Fields with at least this maximum length are free text. Shorter ones are ids and codes."""
 
-CARD_RULE: Final = "holds a card number, which has no place in a message"
+CARD_RULE: Final = "contains a payment card number, which is not allowed"
 
 BIC_2009: Final = "[A-Z]{6}[A-Z2-9][A-NP-Z0-9](?:[A-Z0-9]{3})?"
 """The narrower BIC pattern of the 2009 message versions."""
@@ -29,7 +30,7 @@ Rule = Callable[[str], str | None]
 
 @dataclass(frozen=True, slots=True)
 class Format:
-    """The rules of one kind of text. Both return the broken rule, which begins with a verb, or None."""
+    """The validation rules for one type of text field. Each returns an error text or None."""
 
     misfit: Rule
     fault: Rule | None = None
@@ -51,13 +52,13 @@ def _card_fault(text: str) -> str | None:
 
 @cache
 def text_of(length_max: int) -> Format:
-    """Any text of 1 to so many characters."""
+    """Return the format of a text of 1 to `length_max` characters."""
 
     def misfit(text: str) -> str | None:
         if not text:
             return "is empty"
         if len(text) > length_max:
-            return f"has {len(text)} characters, and at most {length_max} are allowed"
+            return f"has {len(text)} characters, but at most {length_max} are allowed"
         return None
 
     return Format(misfit, _card_fault if length_max >= FREE_TEXT_LENGTH else None)
@@ -65,9 +66,9 @@ def text_of(length_max: int) -> Format:
 
 @cache
 def one_of(words: str) -> Format:
-    """One of the codes that stand between slashes."""
+    """Return the format that allows only the codes in the slash-separated list `words`."""
     known = frozenset(words.split("/"))
-    sentence = f"is none of {', '.join(words.split('/'))}"
+    sentence = f"is not one of {', '.join(words.split('/'))}"
     return Format(lambda text: None if text in known else sentence)
 
 
@@ -104,7 +105,9 @@ def _is_day(text: str) -> bool:
 
 
 def _plain_time(text: str) -> str:
-    """Without white space around it, zeros at the end of a fraction, and other names of UTC than Z."""
+    """Normalize a date or time: strip whitespace and trailing fractional zeros, and write UTC as
+    Z.
+    """
     text = re.sub(r"(\.\d*?)0+(?=$|[Z+-])", r"\1", text.strip(_BLANK))
     return re.sub(r"[+-]00:00$", "Z", re.sub(r"\.(?=$|[Z+-])", "", text))
 
@@ -113,7 +116,7 @@ _NUMBER: Final = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)")
 
 
 def plain_number(text: str) -> str:
-    """Without white space around it, a plus, and zeros that say nothing. `text` is a decimal number."""
+    """Normalize a decimal number: strip whitespace, a plus sign and insignificant zeros."""
     text = text.strip(_BLANK)
     sign, text = ("-" if text[0] == "-" else ""), text.lstrip("+-")
     whole, _, fraction = text.partition(".")
@@ -123,17 +126,17 @@ def plain_number(text: str) -> str:
 
 
 def number_misfit(text: str, digits: int, decimals: int, least: int | None = None) -> str | None:
-    """Judges a number as XML schemas do: zeros that say nothing do not count."""
+    """Validate a decimal number as XML Schema does, ignoring insignificant zeros."""
     if not _NUMBER.fullmatch(text.strip(_BLANK)):
         return "is not a number such as 1250.75"
     plain = plain_number(text)
     whole, _, fraction = plain.lstrip("-").partition(".")
     if len(fraction) > decimals:
-        return f"has more than {decimals} decimals"
+        return f"has more than {decimals} decimal places"
     if len(whole.lstrip("0")) + len(fraction) > digits:
         return f"has more than {digits} digits"
     if least is not None and plain.startswith("-"):
-        return "is negative"
+        return "must not be negative"
     return None
 
 
@@ -142,9 +145,7 @@ def _number(digits: int, decimals: int) -> Format:
 
 
 def _yes_misfit(text: str) -> str | None:
-    return (
-        None if text.strip(_BLANK) in ("true", "false", "1", "0") else "is neither true nor false"
-    )
+    return None if text.strip(_BLANK) in ("true", "false", "1", "0") else "must be true or false"
 
 
 def _binary_misfit(text: str) -> str | None:
@@ -153,16 +154,20 @@ def _binary_misfit(text: str) -> str | None:
     except ValueError:
         size = 0
     return (
-        None if 0 < size <= BINARY_BYTES_MAX else f"is not 1 to {BINARY_BYTES_MAX} bytes in base64"
+        None
+        if 0 < size <= BINARY_BYTES_MAX
+        else f"must be 1 to {BINARY_BYTES_MAX} bytes, encoded as base64"
     )
 
 
 def _id_fault(text: str) -> str | None:
-    """For ids that other systems repeat in their own fields (CBPR+): SWIFT's character set X, and slashes only within."""
+    """Validate an id that other systems repeat (CBPR+): SWIFT character set X, with limited
+    slashes.
+    """
     if text.startswith("/") or text.endswith("/") or "//" in text:
-        return "begins or ends with a slash, or has two in a row"
+        return "must not start or end with a slash, or contain two in a row"
     odd = re.search(r"[^A-Za-z0-9/\-?:().,'+ ]", text)
-    return f"has {odd[0]!r}, which ids cannot have" if odd else None
+    return f"contains {odd[0]!r}, which is not allowed in an identifier" if odd else None
 
 
 def _amount(past: bool) -> Format:
@@ -189,23 +194,23 @@ FORMATS: Final = {
     ),
     "bic_2009": Format(_pattern(BIC_2009, "a BIC such as BANKDEFF or BANKDEFF500"), identifier_codes.bic_fault),
     "binary": Format(_binary_misfit),
-    "lei": Format(_pattern("[A-Z0-9]{18}[0-9]{2}", "an LEI: 18 capitals and digits, then 2 digits"), identifier_codes.lei_fault),
+    "lei": Format(_pattern("[A-Z0-9]{18}[0-9]{2}", "an LEI: expected 18 uppercase letters or digits, then 2 digits"), identifier_codes.lei_fault),
     "iban": Format(
-        _pattern("[A-Z]{2}[0-9]{2}[a-zA-Z0-9]{1,30}", "an IBAN, which is written without spaces"), identifier_codes.iban_fault
+        _pattern("[A-Z]{2}[0-9]{2}[a-zA-Z0-9]{1,30}", "an IBAN in electronic format (without spaces)"), identifier_codes.iban_fault
     ),
     "uetr": Format(
         _pattern(
             "[a-f0-9]{8}-[a-f0-9]{4}-4[a-f0-9]{3}-[89ab][a-f0-9]{3}-[a-f0-9]{12}",
-            "a UETR: a version 4 UUID in small letters",
+            "a UETR: expected a lowercase version 4 UUID",
         )
     ),
-    "country": Format(_pattern("[A-Z]{2}", "a country's code such as DE"), identifier_codes.country_fault),
+    "country": Format(_pattern("[A-Z]{2}", "a country code such as DE"), identifier_codes.country_fault),
     "currency": Format(
-        _pattern("[A-Z]{3}", "a currency's code such as EUR"), lambda text: identifier_codes.currency_fault(text, past=True)
+        _pattern("[A-Z]{3}", "a currency code such as EUR"), lambda text: identifier_codes.currency_fault(text, past=True)
     ),
     "count": Format(_pattern("[0-9]{1,15}", "a count of at most 15 digits"), None, lambda text: text.lstrip("0") or "0"),
     "digits2": Format(_pattern("[0-9]{2}", "two digits")),
     "alnum4": Format(_pattern("[a-zA-Z0-9]{4}", "four letters or digits")),
     "phone": Format(_pattern(r"\+[0-9]{1,3}-[0-9()+\-]{1,30}", "a phone number such as +49-301234567")),
 }  # fmt: skip
-"""By the names that `structure_notation` uses."""
+"""The formats, by their names in `structure_notation`."""

@@ -1,7 +1,8 @@
-"""Codes with check digits, and lists of codes that are in use: BIC, LEI, IBAN, countries, currencies.
+"""Validates BICs, LEIs, IBANs, country codes and currency codes.
 
-Sources: ISO 3166-1 (and XK, which banks use for Kosovo), ISO 4217, the IBAN registry that SWIFT keeps for ISO 13616, ISO 7064 (MOD 97-10).
-Each function returns the broken rule, which begins with a verb, or None. Not here: reasons of rejections, such as AM04 (`services.iso.payment_status`).
+Sources: ISO 3166-1 (and XK, which banks use for Kosovo), ISO 4217, SWIFT's IBAN registry for ISO
+13616, and ISO 7064 (MOD 97-10). Each check returns an error text that starts with a verb, or None.
+Status reason codes such as AM04 are in `services.iso.payment_status`.
 """
 
 import re
@@ -39,7 +40,7 @@ CURRENCIES: Final = _listed(
     TZS UAH UGX USD UYU UYW UZS VED VES VND VUV WST XAF XCD XCG XOF XPF YER ZAR ZMW ZWG
     """
 )
-"""Money that payments can be in. Metals, funds and testing codes (XAU, CHE, XTS) are none."""
+"""Currencies that can be paid. Metals, funds and test codes (XAU, CHE, XTS) are excluded."""
 
 CURRENCIES_PAST: Final = _listed(
     """
@@ -47,7 +48,7 @@ CURRENCIES_PAST: Final = _listed(
     TRL VEB VEF ZMK ZWL
     """
 )
-"""Currencies that ended since 1999: originals of returns and invoices can still be in them."""
+"""Currencies withdrawn since 1999, which may still appear in original payments and invoices."""
 
 _IBANS: Final = {
     country: structure
@@ -65,7 +66,7 @@ _IBANS: Final = {
     }.items()
     for country in countries.split()
 }  # fmt: skip
-"""What follows the check digits, by country: n digits, a capital letters, c letters and digits."""
+"""The IBAN format after the check digits, by country: n digits, a uppercase, c alphanumeric."""
 
 _CLASSES: Final = {"n": "[0-9]", "a": "[A-Z]", "c": "[A-Za-z0-9]"}
 _IBAN_PATTERNS: Final = {
@@ -81,45 +82,54 @@ _IBAN_LENGTHS: Final = {
 
 
 def mod_97(text: str) -> int:
-    """The remainder of ISO 7064 MOD 97-10: letters count 10 to 35. `text` is ASCII letters and digits."""
+    """Return the ISO 7064 MOD 97-10 remainder of ASCII letters and digits. Letters count 10 to
+    35.
+    """
     return int("".join(str(int(letter, 36)) for letter in text)) % 97
 
 
 def bic_fault(text: str) -> str | None:
-    """For a text that has a BIC's form."""
+    """Check the country code of a syntactically valid BIC, and return an error text or None."""
     if text[4:6] not in COUNTRIES:
-        return f"is not a BIC: {text[4:6]} is no country"
+        return f"is not a BIC: {text[4:6]} is not a country code"
     return None
 
 
 def lei_fault(text: str) -> str | None:
-    """For a text that has an LEI's form."""
+    """Check the check digits of a syntactically valid LEI, and return an error text or None."""
     return None if mod_97(text) == 1 else "is not an LEI: its check digits are wrong (MOD 97)"
 
 
 def iban_fault(text: str) -> str | None:
-    """For a text that has an IBAN's form."""
+    """Check an IBAN's country, length, format and check digits, and return an error text or
+    None.
+    """
     country = text[:2]
     pattern = _IBAN_PATTERNS.get(country)
     if pattern is None:
-        return f"is not an IBAN: {country} has none"
+        return f"is not an IBAN: {country} is not an IBAN country"
     if len(text) != _IBAN_LENGTHS[country]:
-        return f"is not an IBAN: it has {len(text)} characters, and those of {country} have {_IBAN_LENGTHS[country]}"
+        return (
+            f"is not an IBAN: it has {len(text)} characters, but {country} requires "
+            f"{_IBAN_LENGTHS[country]}"
+        )
     if not pattern.fullmatch(text, 4):
-        return f"is not an IBAN: it has letters or digits where those of {country} have none"
+        return f"is not an IBAN: its letters and digits do not match the format for {country}"
     if mod_97(text[4:] + text[:4]) != 1:
         return "is not an IBAN: its check digits are wrong (MOD 97)"
     return None
 
 
 def country_fault(text: str) -> str | None:
-    return None if text in COUNTRIES else "is no country of ISO 3166"
+    return None if text in COUNTRIES else "is not an ISO 3166 country code"
 
 
 def currency_fault(code: str, past: bool = False) -> str | None:
-    """`past` allows currencies that have ended."""
+    """Check a currency code, and return an error text or None. `past` allows withdrawn
+    currencies.
+    """
     if code in CURRENCIES or (past and code in CURRENCIES_PAST):
         return None
     if code in CURRENCIES_PAST:
-        return "is a currency that has ended"
-    return "is no currency of ISO 4217 that payments can be in"
+        return "is a withdrawn currency"
+    return "is not an ISO 4217 currency that can be used for payments"

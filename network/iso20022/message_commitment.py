@@ -1,6 +1,7 @@
-"""How a payment on the ledger names the message that both banks have: by 32 bytes that say nothing to anybody else.
+"""The 32-byte commitment that links a payment on the ledger to its message without revealing it.
 
-The message's own hash would let everybody test guesses of names and accounts. A random salt, which only the two banks know, prevents that.
+A plain hash would let anyone confirm guessed names and accounts. A random salt, known only to the
+two banks, prevents that.
 """
 
 from typing import Final
@@ -12,7 +13,7 @@ SALT_BYTES: Final = 32
 
 
 def message_root(salt: bytes, content_hash: bytes) -> bytes:
-    """The `payload_root` of a payment: 32 bytes that follow from the salt and `messages.Message.content_hash`."""
+    """Return a payment's `payload_root`, derived from the salt and the message's content hash."""
     if len(salt) != SALT_BYTES or len(content_hash) != 32:
-        raise ValueError("the salt and the content's hash have 32 bytes each")
+        raise ValueError("the salt and the content hash must be 32 bytes each")
     return _ROOT.hash(salt + content_hash)

@@ -1,6 +1,7 @@
-"""The elements of the messages that are taken, in the notation of `structure_notation`: ISO 20022's generation of 2019, which CBPR+, Fedwire and FedNow share.
+"""The structure of the supported messages, written in the notation of `structure_notation`.
 
-Operators who have the published schemas can let these judge as well (`xsd_validation`).
+These are the 2019 versions of ISO 20022, which CBPR+, Fedwire and FedNow share. Operators who have
+the published schemas can also validate against those (`xsd_validation`).
 """
 
 from typing import Final
@@ -241,10 +242,10 @@ DOCUMENTS: Final[dict[str, Group]] = {
     "pain.001.001.03": groups_of(*_2019, _PAIN_001_03)["Pain001"],
     "pain.001.001.09": _GROUPS["Pain001"],
 }
-"""What stands in a Document, by the message's name."""
+"""The content of a Document, by message name."""
 
 HEADERS: Final[dict[str, Group]] = {
     "head.001.001.02": _GROUPS["Header02"],
     "head.001.001.03": _GROUPS["Header03"],
 }
-"""What stands in an AppHdr, by its name."""
+"""The content of an AppHdr, by header version."""

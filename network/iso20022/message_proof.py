@@ -1,7 +1,7 @@
-"""Proves which message a settled payment was for: the message, the salt that hides it on the ledger, and the payment's receipt in one file.
+"""Proofs of which message a settled payment was for: the message, its salt and the receipt.
 
-Either of the two banks makes one from what it has, and anybody verifies it against the genesis document alone. Two such files of one payment hold
-the same message, or one of them does not verify.
+Either bank can create one from its own data, and anyone can verify it with only the genesis
+document. Two valid proofs for the same payment always contain the same message.
 """
 
 import re
@@ -32,7 +32,7 @@ _FIELDS: Final = ("format", "version", "document", "salt", "receipt")
 
 @dataclass(frozen=True, slots=True)
 class MessageProof:
-    """What is shown to a third party."""
+    """A proof for a third party that a settled payment commits to a given message."""
 
     document: bytes
     """The message in its canonical form."""
@@ -41,14 +41,16 @@ class MessageProof:
 
 
 def proof_of(document: bytes, salt: bytes, receipt: Receipt) -> MessageProof:
-    """The proof, without what AML rules said of the payment: that is for its payer's bank."""
+    """Build a message proof, omitting the receipt's AML findings, which are for the payer's
+    bank.
+    """
     if isinstance(receipt, Receipt2):
         receipt = structs.replace(receipt, findings=None)
     return MessageProof(document, salt, receipt)
 
 
 def proof_to_bytes(proof: MessageProof) -> bytes:
-    """The file: JSON, the message as text."""
+    """Encode a message proof as a JSON file, with the message as a string."""
     values = (
         FORMAT,
         1,
@@ -61,30 +63,40 @@ def proof_to_bytes(proof: MessageProof) -> bytes:
 
 
 def is_message_proof(data: bytes) -> bool:
-    """Whether a file claims to be one."""
+    """Return whether a file declares the format of a message proof. The content is not
+    validated.
+    """
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/message"', data) is not None
 
 
 def proof_from_bytes(data: bytes) -> MessageProof:
-    """The proof of a file. `Refused` if it is none, or is not the one text of its proof."""
+    """Decode a message proof, raising `Refused` if it is malformed or not canonically encoded."""
     fields: Any = document_of(data)
     if not isinstance(fields, dict) or tuple(fields) != _FIELDS or fields["version"] != 1:
-        raise Refused(RejectReason.MALFORMED, f"the fields are not {', '.join(_FIELDS)}")
+        raise Refused(
+            RejectReason.MALFORMED,
+            "a message proof must have version 1 and exactly these fields, in order: "
+            f"{', '.join(_FIELDS)}",
+        )
     document, salt = fields["document"], fields["salt"]
     if not isinstance(document, str) or not isinstance(salt, str):
-        raise Refused(RejectReason.MALFORMED, "the document and the salt are texts")
+        raise Refused(RejectReason.MALFORMED, "document and salt must be strings")
     if not re.fullmatch(r"[0-9a-f]{64}", salt):
-        raise Refused(RejectReason.MALFORMED, f"the salt has {SALT_BYTES} bytes, in hex")
+        raise Refused(
+            RejectReason.MALFORMED, f"salt must be {SALT_BYTES} bytes, encoded as lowercase hex"
+        )
     proof = MessageProof(
         document.encode(), bytes.fromhex(salt), receipt_from_document(fields["receipt"])
     )
     if proof_to_bytes(proof) != data:
-        raise Refused(RejectReason.NON_CANONICAL, "the file is not the one text of its proof")
+        raise Refused(RejectReason.NON_CANONICAL, "the message proof is not canonically encoded")
     return proof
 
 
 def verify_message(verifier: Verifier, proof: MessageProof) -> Verdict:
-    """The verdict on the receipt, and whether its payment has settled and names exactly this message."""
+    """Verify a proof's receipt, and that its payment settled and commits to exactly this
+    message.
+    """
     verdict = verifier.receipt(proof.receipt)
     if not verdict.ok:
         return verdict
@@ -96,8 +108,8 @@ def verify_message(verifier: Verifier, proof: MessageProof) -> Verdict:
     def named() -> str:
         root = message_root(proof.salt, content_hash(proof.document))
         same = named_by(decode(proof.receipt.transaction)) == root
-        expect(same, "the payment names another message, or none")
-        return "the payment names exactly this message"
+        expect(same, "the payment does not commit to this message")
+        return "the payment commits to exactly this message"
 
     checks = verdict.checks + run([("settled", settled), ("message", named)])
     if not checks[-1].ok:

@@ -1,7 +1,7 @@
-"""Finds the messages in a file, whatever they are wrapped in, and gives a verdict on each.
+"""Finds and validates the ISO 20022 messages in a file, regardless of how they are wrapped.
 
-Headers and documents are known by their namespaces, never by their place or prefix. What looks like one and is not taken is named, so nothing
-of a file is passed over in silence.
+Headers and documents are recognized by namespace, never by position or prefix. Anything that looks
+like a message but is not supported is reported, so no part of a file is skipped silently.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,37 +24,45 @@ NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message of a file, and whether it would be taken."""
+    """One ISO 20022 message from a file, with its parsed content or its validation errors."""
 
     name: str
-    """Such as pacs.008.001.08."""
+    """The message definition identifier, such as pacs.008.001.08."""
     line: int
     header: Header | None
-    """Also if there are faults, but not if it has some itself."""
+    """The business application header. Set even for an invalid document, if the header is valid."""
     content: Content | None
-    """None if there are faults."""
+    """The parsed content, or None if the message is invalid."""
     canonical: bytes
-    """The document in its one canonical form; empty if there are faults."""
+    """The document in canonical form, or empty if the message is invalid."""
     faults: tuple[Fault, ...] = ()
     faults_more: int = 0
-    """Faults beyond those that are listed."""
+    """The number of validation errors beyond those in `faults`."""
     reference: str | None = None
-    """What its sender calls it, also if there are faults; None if that cannot be read."""
+    """The sender's id for the message, even if it is invalid. None if the id cannot be read."""
     order: int = 0
-    """From `read_in_parts`: which order of a pain.001 this is, from 1 on."""
+    """The 1-based position of this order in its pain.001. Set only by `read_in_parts`."""
     hash_of_parts: bytes = b""
-    """From `read_in_parts`: the content hash of a message that was given in parts."""
+    """The content hash of a pain.001 that was split into orders. Set only by `read_in_parts`."""
 
     @property
     def content_hash(self) -> bytes:
-        """32 bytes that stand for the content: equal for two messages exactly if they say the same."""
+        """A 32-byte hash that is equal for two messages exactly if their content is equal."""
         return self.hash_of_parts or canonical.content_hash(self.canonical)
 
 
 def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Message, ...]:
-    """All messages of a file, which comes in pieces of any size. Where there are `schemas`, these judge as well.
+    """Parse and validate all messages in a file.
 
-    Raises `Unreadable`, and gives nothing, if the file is not whole and harmless XML or holds no message.
+    Args:
+        pieces: The file's bytes, in chunks of any size.
+        schemas: XML schemas to validate against in addition to the built-in checks.
+
+    Returns:
+        The messages in file order. An invalid message has its errors in `faults`.
+
+    Raises:
+        Unreadable: The file is malformed, unsafe or truncated XML, or contains no message.
     """
     found = _Finder(schemas)
     parse(pieces, found)
@@ -62,10 +70,13 @@ def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Mes
 
 
 def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> Iterator[Message]:
-    """The messages of a file one after the other, as they are read, in memory that does not grow with their number.
+    """Yield a file's messages as they are parsed, using memory that does not grow with their
+    number.
 
-    A pain.001 comes in parts: each order as a pain.001 of its own (`order` counts them), then the message with its verdict, and without orders.
-    Nothing of the file counts before the iterator has ended: any message may have faults, and `Unreadable` may be raised at its last byte.
+    A pain.001 is split: each order is yielded as a separate pain.001, numbered by `order`, followed
+    by the whole message with its validation result and no orders. Do not act on anything until the
+    iterator is exhausted, because any message may be invalid and `Unreadable` may be raised at the
+    last byte.
     """
     found = _Finder(schemas, in_orders=True)
     for _ in parsed(pieces, found):
@@ -74,7 +85,7 @@ def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> 
 
 
 class _Finder:
-    """Listens to a parser, and hands what stands in headers and documents to a `Reading`."""
+    """XML listener that finds headers and documents, and passes their content to a `Reading`."""
 
     def __init__(self, schemas: "Schemas | None", in_orders: bool = False) -> None:
         self._schemas = schemas
@@ -83,7 +94,9 @@ class _Finder:
         self._judge: Judge | None = None
         self._messages: list[Message] = []
         self._around: list[tuple[str, int, int]] = []
-        """The elements around the messages: name, line, and how many messages and headers came before."""
+        """The open wrapper elements: name, line, and the number of messages and headers before
+        each.
+        """
         self._seen = 0
         self._reading: Reading | None = None
         self._name = ""
@@ -103,7 +116,9 @@ class _Finder:
             self._around.append((name, line, self._seen))
             return
         if self._count == bounds.MESSAGES_MAX:
-            raise Unreadable(f"The file holds more than {bounds.MESSAGES_MAX} messages: split it.")
+            raise Unreadable(
+                f"The file contains more than {bounds.MESSAGES_MAX} messages: split it."
+            )
         self._seen += 1
         self._name = namespace.removeprefix(NAMESPACE)
         known = message_definitions.HEADERS if tag == "AppHdr" else message_definitions.DOCUMENTS
@@ -121,7 +136,7 @@ class _Finder:
                 self._reading.tell(
                     tag,
                     None,
-                    f"has an attribute {attribute}, which it cannot have",
+                    f"has the attribute {attribute}, which is not allowed",
                     line,
                     structural=True,
                 )
@@ -142,7 +157,7 @@ class _Finder:
             self._judge.end()
         if self._reading.end():
             reading, self._reading = self._reading, None
-            if self._judge is not None and not reading.faults:  # else it would say the same again
+            if self._judge is not None and not reading.faults:  # avoid duplicate errors
                 for fault in self._judge.faults():
                     reading.tell(fault.element, None, fault.rule, fault.line, structural=True)
             self._judge = None
@@ -154,14 +169,14 @@ class _Finder:
                 self._header = None
 
     def take(self) -> list[Message]:
-        """The messages and orders that have ended since the last call."""
+        """Return the messages and orders that were completed since the last call."""
         if self._reading is not None:
             self._take_orders(self._reading)
         found, self._messages = self._messages, []
         return found
 
     def _take_orders(self, reading: Reading) -> None:
-        """Add the orders that have ended, each as a message."""
+        """Add each completed pain.001 order as a separate message."""
         cut = reading.orders.take() if reading.orders is not None else []
         head = self._header
         header = value_builder.header(head.root) if cut and head and not head.faults else None
@@ -175,40 +190,49 @@ class _Finder:
         self._count += 1
 
     def all(self) -> tuple[Message, ...]:
-        """The messages of the whole file, or what is left of them after `take`."""
+        """Return all messages that `take` has not returned yet. Call this at the end of the
+        file.
+        """
         self._lonely()
         if not self._count:
             raise Unreadable(
-                f"The file holds no ISO 20022 message: none of its elements is a Document in a namespace that begins with {NAMESPACE}"
+                "The file contains no ISO 20022 message: expected a Document element in a "
+                f"namespace that starts with {NAMESPACE}"
             )
         return tuple(self._messages)
 
     def _lonely(self) -> None:
-        """Name a header that no document followed."""
+        """Report a pending header that was not followed by a document."""
         if self._header is not None:
             header, self._header = self._header, None
-            header.tell("AppHdr", None, "is followed by no Document", header.line)
+            header.tell("AppHdr", None, "is not followed by a Document", header.line)
             self._add(_refused(self._header_name, header.line, header))
 
     def _leave(self) -> None:
-        """An element around messages ends. It may be one that was meant as a message."""
+        """Handle the end of a wrapper element, reporting it if it looks like an intended
+        message.
+        """
         name, line, seen = self._around.pop()
         namespace, _, tag = name.rpartition(" ")
         text = "".join(self._texts)
         self._texts.clear()
         if NAMESPACE in text:
             raise Unreadable(
-                f"Line {line}: {tag} holds a message as text, with its < escaped or in a CDATA section. Save the message itself."
+                f"Line {line}: {tag} contains a message as escaped text or in a CDATA section. "
+                "Send the message as XML elements."
             )
         if tag in ("AppHdr", "Document") and seen == self._seen:
             self._seen += 1
             said = f"is in the namespace {namespace}" if namespace else "has no namespace"
-            rule = f"{said}, so nobody knows which message it is: it needs one such as {NAMESPACE}pacs.008.001.08"
+            rule = (
+                f"{said}, so the message type is unknown: use a namespace such as "
+                f"{NAMESPACE}pacs.008.001.08"
+            )
             self._add(Message(tag, line, None, None, b"", (Fault(tag, None, rule, line),)))
 
 
 def _message(name: str, reading: Reading, head: Reading | None) -> Message:
-    """The verdict on a document and the header before it."""
+    """Build a `Message` from a document and its header, checking that the two are consistent."""
     header = None
     content: Content | None = None
     if not reading.faults and isinstance(reading.root.content, Group) and reading.root.children:
@@ -232,7 +256,7 @@ def _message(name: str, reading: Reading, head: Reading | None) -> Message:
 
 
 def _reference(reading: Reading, head: Reading | None) -> str | None:
-    """What a message is called in its header, or else in the document."""
+    """Return a message's id from its header, or else from the document."""
     told = None if head is None else head.root.words("BizMsgIdr")
     body = reading.root.children[:1]
     return told or (body[0].words("GrpHdr/MsgId", "Assgnmt/Id") if body else None) or None
@@ -247,9 +271,9 @@ def _refused(name: str, line: int, *parts: Reading) -> Message:
 
 
 def _not_taken(name: str, known: dict[str, Group]) -> str:
-    """Names what is taken instead: the same message in our generation, or all that there are."""
+    """Return the error text for an unsupported message, listing the supported alternatives."""
     family = name[:8]
     same = [each for each in known if each.startswith(family)]
     if same:
-        return f"is another version than the one that is taken, {' or '.join(same)}"
-    return f"is not among the messages that are taken: {', '.join(known)}"
+        return f"is not a supported version: use {' or '.join(same)}"
+    return f"is not a supported message: use one of {', '.join(known)}"

@@ -1,6 +1,7 @@
-"""Cuts a pain.001 into its orders while it is read: each becomes a pain.001 of its own, which can be kept, sent and read by itself.
+"""Splits a pain.001 while it is read, turning each order into a self-contained pain.001.
 
-So a file's orders are never in memory together. Whether they may be paid is known only with the message's end: its totals come last.
+A file's orders are therefore never all in memory. Whether they may be paid is known only at the end
+of the message, when its totals can be checked.
 """
 
 import re
@@ -16,22 +17,22 @@ _SUM: Final = re.compile(rb"<CtrlSum>[\d.]+</CtrlSum>")
 _END: Final = b"</PmtInf></CstmrCdtTrfInitn></Document>"
 
 CUT: Final = ("Batch", "Order")
-"""The groups, as `message_definitions` calls them, that are not kept once they have ended."""
+"""The groups in `message_definitions` that are discarded from memory once they end."""
 
 
 @dataclass(frozen=True, slots=True)
 class CutOrder:
-    """One order as a message of its own."""
+    """One order of a pain.001, as a self-contained message."""
 
     number: int
-    """Which one in the whole message, from 1 on."""
+    """The order's 1-based position in the whole message."""
     line: int
     content: values.Initiation
     canonical: bytes
 
 
 class Orders:
-    """Follows the reading of one pain.001. `take` gives the orders that have ended since the last call."""
+    """Collects the orders of a pain.001 as it is read. `take` returns those completed so far."""
 
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
@@ -42,7 +43,7 @@ class Orders:
         self._count = 0
 
     def begins(self, group: str) -> None:
-        """An element begins that is of one of the groups of `CUT`, and is not written yet."""
+        """Handle the start of a batch or order, before its start tag is written."""
         before = self._writer.take()
         if group == "Batch":
             self._message_head = self._message_head or _of_one(before)
@@ -52,7 +53,9 @@ class Orders:
             self._batch_head = _of_one(before)
 
     def ends(self, order: Element, batch: Element, message: Element, sound: bool) -> None:
-        """An order has ended, and is written. `sound`: the message has no fault so far; else nobody will ask for its orders."""
+        """Handle the end of an order. It is dropped unless `sound`, meaning no errors have been
+        found.
+        """
         written = self._writer.take()
         self._count += 1
         if not sound or not isinstance(order.value, values.Order):
@@ -71,5 +74,7 @@ class Orders:
 
 
 def _of_one(head: bytes) -> bytes:
-    """What stands before the orders, with the totals of a message that has one."""
+    """Adjust the XML that precedes the orders for a single order: a count of 1 and no control
+    sum.
+    """
     return _SUM.sub(b"", _COUNT.sub(b"<NbOfTxs>1</NbOfTxs>", head, count=1), count=1)

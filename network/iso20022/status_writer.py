@@ -1,6 +1,7 @@
-"""Writes what a bank's payment hub is told of its messages: pacs.002, pain.002, camt.029 and admi.002, and hands on messages for the payee's bank.
+"""Writes pacs.002, pain.002, camt.029 and admi.002 responses, and files for forwarded messages.
 
-Values in, a whole file out. Which status and reason are true is decided by whoever calls; the reports are in `camt_writer`.
+Each function takes values and returns a complete file. The caller determines the status and reason.
+Account reports are in `camt_writer`.
 """
 
 import re
@@ -31,12 +32,12 @@ from tallystick.network.wire.errors import invariant, present
 _T = TypeVar("_T")
 
 RECALL_STATUS: Final = {"CNCL": "ACCR", "RJCR": "RJCR", "PDCR": "PDCR"}
-"""How a payment's recall stands, by how the whole investigation does."""
+"""A payment's cancellation status, by the status of the whole investigation."""
 
 _TEXT_LINES_MAX: Final = 2
-"""Lines of 105 characters that CBPR+ allows beside a reason."""
+"""The number of 105-character `AddtlInf` lines that CBPR+ allows per reason."""
 _CUSTOMER_LINES_MAX: Final = 5
-"""Lines in a pain.002, which has to hold a whole validation error."""
+"""The number of `AddtlInf` lines in a pain.002, which must fit a whole validation error."""
 _LINE_LENGTH_MAX: Final = 105
 
 _STATUS: Final = re.compile(r"<TxSts>([^<]*)<")
@@ -45,7 +46,7 @@ _TEXT: Final = re.compile(r"<AddtlInf>([^<]*)<")
 
 
 class Status(NamedTuple):
-    """What a status report says about its payment."""
+    """A payment's status code, reason code and explanation, as given in a status report."""
 
     status: str
     reason: str | None
@@ -54,12 +55,12 @@ class Status(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Writer:
-    """Who answers: our bank, by whatever names it. One of BIC, member number and name is there."""
+    """The bank that writes a response. At least one of BIC, member id and name must be set."""
 
     bic: str | None
     clearing_system: str | None
     member_id: str | None
-    """Its number in that clearing system."""
+    """The bank's member id in the clearing system."""
     name: str | None
 
     @property
@@ -70,7 +71,7 @@ class Writer:
 
 @dataclass(frozen=True, slots=True)
 class _About:
-    """The payment that a status is about."""
+    """The original payment that a status report refers to."""
 
     message_id: str | None
     message_name: str | None
@@ -79,7 +80,7 @@ class _About:
     instructing: Agent | None
     instructed: Agent | None
     place: str | None = None
-    """Which order of a customer's file it is."""
+    """Text that locates the order in a customer's file."""
 
 
 def payment_status(
@@ -95,11 +96,16 @@ def payment_status(
     settled: datetime | None = None,
     entry: str | None = None,
 ) -> bytes:
-    """A pacs.002.001.10: what became of one payment.
+    """Return a pacs.002.001.10 with the status of one payment.
 
-    `about` is the pacs.008, pacs.009, pacs.004 or pain.001 that orders it, or the pacs.028 that asks for it. `order` says which payment of a
-    pain.001 or pacs.028 is meant, counted from 1 on through all batches, also where the message holds this one alone. `number` is the answer's own id. `settled` is when the payment
-    settled, and `entry` what reports call its entry in the account.
+    Args:
+        about: The pacs.008, pacs.009, pacs.004 or pain.001 that instructed the payment, or the
+            pacs.028 that asks about it.
+        order: The payment's 1-based position in a pain.001 or pacs.028, counted across batches. For
+            a split pain.001, this is its position in the original message.
+        number: The report's own message id.
+        settled: When the payment settled.
+        entry: The reference of the booked entry in statements.
     """
     payment = _payment(by, about, order)
     ids = payment.ids
@@ -150,7 +156,7 @@ def order_status(
     """
     content = about.content
     if not isinstance(content, values.Initiation):
-        raise TypeError(f"a {about.name} contains no customer orders")
+        raise TypeError(f"{about.name} contains no customer orders")
     orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
     batch_id, ordered = _nth(orders, order if len(orders) > 1 else 1)
     transaction = branch(
@@ -230,13 +236,15 @@ def recall_resolution(
     now: datetime,
     number: str,
 ) -> bytes:
-    """A camt.029.001.09: what became of one payment's recall. `payment` counts those of the camt.056 from 1 on.
+    """Return a camt.029.001.09 with the result of one payment's recall.
 
-    `status` is CNCL (cancelled or paid back), PDCR (not decided yet) or RJCR (refused, with a reason).
+    Args:
+        payment: The payment's 1-based position in the camt.056.
+        status: CNCL (cancelled or returned), PDCR (pending) or RJCR (rejected, with a reason).
     """
     recall = about.content
     if not isinstance(recall, values.Recall):
-        raise TypeError(f"a {about.name} recalls nothing")
+        raise TypeError(f"{about.name} is not a recall")
     recalled = _nth(recall.payments, payment)
     original = recalled.original
     group = branch(
@@ -284,10 +292,12 @@ def not_readable(
     number: str,
     header: Header | None = None,
 ) -> bytes:
-    """An admi.002.001.01: a message or a file was refused, for a reason that no status has.
+    """Return an admi.002.001.01 that rejects a message or file for which no status report applies.
 
-    `reference` is what its sender calls it (`Message.reference`), or else the file's name. `place` is the element at fault. Where the message had
-    a header, the answer has one, too.
+    Args:
+        reference: The sender's id for the message (`Message.reference`), or else the file name.
+        place: The path of the invalid element.
+        header: The rejected message's header. If it had one, the response gets one too.
     """
     content = branch(
         "admi.002.001.01",
@@ -308,9 +318,11 @@ def not_readable(
 def passed_on(
     by: Writer, canonical: bytes, header: Header | None, now: datetime, number: str
 ) -> bytes:
-    """The payer's message as the hub of the payee's bank gets it: the same document, byte by byte.
+    """Return the file that delivers the payer's document, unchanged, to the payee's bank's payment
+    hub.
 
-    `by` is the payee's bank, which hands it to its hub. Where the message had a header, it gets one from the same sender, with `number` as its id.
+    `by` is the payee's bank. If the message had a header, it gets a new one with the same sender
+    and the id `number`.
     """
     text = canonical.decode()
     if header is None:
@@ -320,15 +332,13 @@ def passed_on(
 
 
 def _payment(by: Writer, about: Message, order: int | None) -> _About:
-    """What a status says of the payment that it is about."""
+    """Extract the original payment's ids and agents for a status report."""
     content = about.content
     match content:
         case values.CustomerTransfer() | values.BankTransfer():
             ids = content.ids
         case values.Return():
-            first = (
-                content.original.ids
-            )  # a return has its own id where a payment has its instruction's
+            first = content.original.ids  # the return id replaces the instruction id
             ids = PaymentIds(content.return_id, first.end_to_end, first.transaction, first.uetr)
         case values.StatusRequest():
             asked = _nth(content.payments, order or 1)
@@ -342,9 +352,14 @@ def _payment(by: Writer, about: Message, order: int | None) -> _About:
                 asked.instructed,
             )
         case values.Initiation():
-            return _ordered(by, about, content, present(order, "which order of the file?"))
+            return _ordered(
+                by,
+                about,
+                content,
+                present(order, "the status of a pain.001 requires an order number"),
+            )
         case _:
-            raise TypeError(f"a {about.name} has no status")
+            raise TypeError(f"cannot report a payment status for {about.name}")
     return _About(
         content.message_id,
         about.name,
@@ -356,7 +371,7 @@ def _payment(by: Writer, about: Message, order: int | None) -> _About:
 
 
 def _ordered(by: Writer, about: Message, content: values.Initiation, order: int) -> _About:
-    """One order of a customer. Its ids may be those of others, too, so its place is told."""
+    """Describe one customer order, including its position because its ids may not be unique."""
     customer = None if about.header is None else about.header.sender
     orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
     batch, ordered = _nth(orders, order if len(orders) > 1 else 1)
@@ -368,18 +383,22 @@ def _ordered(by: Writer, about: Message, content: values.Initiation, order: int)
 
 def _nth(payments: Sequence[_T], number: int) -> _T:
     if not 1 <= number <= len(payments):
-        raise IndexError(f"the message has {len(payments)} payments, and no payment {number}")
+        raise IndexError(
+            f"payment {number} does not exist: the message has {len(payments)} payments"
+        )
     return payments[number - 1]
 
 
 def _resolved(case: values.Case | None) -> str:
-    """The case that is resolved; nothing if no public name says whose it is."""
+    """Return the `RslvdCase` element, or "" if the case's creator has no public identifier."""
     creator = "" if case is None else either("Cretr", case.creator)
     return branch("RslvdCase", leaf("Id", case.case_id), creator) if case and creator else ""
 
 
 def _number(tag: str, number: str) -> str:
-    invariant(0 < len(number) <= 35, "an answer's id has 1 to 35 characters", number=number)
+    invariant(
+        0 < len(number) <= 35, "a response's message id must be 1 to 35 characters", number=number
+    )
     return leaf(tag, number)
 
 
@@ -391,7 +410,7 @@ def _reason(
     bic_tag: str = "AnyBIC",
     lines_max: int = _TEXT_LINES_MAX,
 ) -> str:
-    """Who gives which reason; nothing if there is none."""
+    """Return a reason element with its originator, code and text, or "" if there is no reason."""
     if not reason and not text:
         return ""
     company = branch("Id", branch("OrgId", leaf(bic_tag, by.bic)))
@@ -415,7 +434,10 @@ def _wrapped(text: str, lines_max: int) -> list[str]:
 def answer_header(
     by: Writer, about: Header | None, definition: str, now: datetime, number: str
 ) -> str:
-    """A header with the two banks exchanged; nothing if the message had none. CBPR+ has services for kinds of payments, and one for answers."""
+    """Return a response header with sender and receiver swapped, or "" if the original had none.
+
+    CBPR+ has a business service for each kind of payment, and a common one for responses.
+    """
     if about is None:
         return ""
     service = re.sub(r"^(swift\.cbprplus)\.[a-z]+\.", r"\1.", about.service or "")
@@ -432,7 +454,9 @@ def _header(
     now: datetime,
     number: str,
 ) -> str:
-    """A header of the same version as another one. A side that has no public name is our bank."""
+    """Return an AppHdr of the same version as `about`. A side without an identifier is this
+    bank.
+    """
     us = agent("FIId", by.agent)
     content = branch(
         "AppHdr",

@@ -1,9 +1,15 @@
-"""Which elements a message has, in which order and how often: a small notation, and what it is compiled to.
+"""A compact notation for the elements of a message, their order and cardinality, and its compiler.
 
-One line a group: `Name = …` for elements in this order, `Name | …` for one of them. An element is `Tag:what`, where `what` is another group,
-a format (`field_formats`), a number (a text of at most so many characters), `/A/B` (one of these codes) or `code4` (a code of at most 4 characters in `Cd`,
-or another text in `Prtry`). `Tag?` may be missing, `Tag*` and `Tag+` may repeat, `Tag*3` up to three times. `&Tag` are Tag1 to Tag3, agents with
-their accounts.
+Each line defines a group: `Name = …` is a sequence, and `Name | …` is a choice. An element is
+written `Tag:what`, where `what` is one of:
+
+- another group, or a format from `field_formats`;
+- a number: text of at most that many characters;
+- `/A/B`: one of these codes;
+- `code4`: a code of at most 4 characters in `Cd`, or proprietary text in `Prtry`.
+
+`Tag?` is optional, `Tag*` and `Tag+` may repeat, and `Tag*3` occurs at most three times. `&Tag`
+expands to the agents Tag1 to Tag3 with their accounts.
 """
 
 import re
@@ -18,19 +24,19 @@ UNBOUNDED: Final = 10**9
 
 @dataclass(slots=True)
 class Group:
-    """What may stand within an element."""
+    """The content model of an element: a sequence or choice of child elements."""
 
     name: str
     choice: bool = False
     parts: dict[str, "Part"] = field(default_factory=dict)
     required: tuple["Part", ...] = ()
     free: bool = False
-    """Anything may stand there: it is somebody else's."""
+    """Whether any content is allowed, as in an extension that another party defines."""
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One element of a group."""
+    """One child element of a group, with its position and cardinality."""
 
     tag: str
     place: int
@@ -46,7 +52,9 @@ _TIMES: Final = {"": (1, 1), "?": (0, 1), "*": (0, UNBOUNDED), "+": (1, UNBOUNDE
 
 
 def groups_of(*texts: str) -> dict[str, Group]:
-    """Compile groups that may name each other. A later definition replaces an earlier one."""
+    """Compile group definitions, which may refer to each other. Later ones override earlier
+    ones.
+    """
     lines = [line.split(None, 2) for text in texts for line in text.strip().splitlines() if line]
     groups = {name: Group(name, sign == "|") for name, sign, _ in lines}
     for name, parts in {name: parts for name, _, parts in lines}.items():
@@ -55,7 +63,7 @@ def groups_of(*texts: str) -> dict[str, Group]:
 
 
 def _spelled_out(parts: str) -> str:
-    """With three agents and their accounts in the place of `&Tag`."""
+    """Expand each `&Tag` to three optional agents and their accounts."""
     return re.sub(
         r"&(\w+)",
         lambda found: " ".join(
@@ -87,7 +95,7 @@ def _content(what: str, groups: dict[str, Group]) -> Group | Format:
 
 @cache
 def _coded(length_max: int) -> Group:
-    """A code of a public list, or a text of one's own."""
+    """Return the group for a choice between an external code and proprietary text."""
     group = Group("code", choice=True)
     _fill(group, f"Cd:{length_max} Prtry:35", {})
     return group

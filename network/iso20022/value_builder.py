@@ -1,4 +1,4 @@
-"""Turns the elements of a faultless message into `values`."""
+"""Converts the elements of a valid message into the dataclasses in `values`."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -16,8 +16,8 @@ _T = TypeVar("_T")
 
 
 def _there(found: _T | None) -> _T:
-    """What structure and rules have made sure of."""
-    return present(found, "a checked message lacks an element")
+    """Return a value whose presence validation has already guaranteed."""
+    return present(found, "a validated message lacks a required element")
 
 
 def _text(element: Element, *paths: str) -> str:
@@ -39,7 +39,7 @@ def _day_there(payment: Element, message: Element, tag: str) -> date:
 
 
 def agent(element: Element | None) -> values.Agent | None:
-    """A bank."""
+    """Build an `Agent` from a financial institution element, or return None if it is absent."""
     if element is None:
         return None
     return values.Agent(
@@ -58,7 +58,7 @@ def _agent_of(payment: Element, message: Element, tag: str) -> values.Agent | No
 
 
 def party(element: Element | None) -> values.Party | None:
-    """A customer."""
+    """Build a `Party` from a party element, or return None if it is absent."""
     if element is None:
         return None
     ids = [element.find(f"Id/{kind}") for kind in ("OrgId", "PrvtId")]
@@ -144,7 +144,11 @@ def _reasons(element: Element, tag: str) -> tuple[values.Reason, ...]:
 
 
 def _group(payment: Element, message: Element) -> Element | None:
-    """The original message, if the group's part names exactly one. It stands before the payments: to look further would take longer with each."""
+    """Return the group-level element for the original message, if there is exactly one.
+
+    It precedes the payments, so only the first children are searched. A full search would get
+    slower with each payment.
+    """
     before = takewhile(lambda each: each.tag != payment.tag, message.children[:3])
     named = [each for each in before if each.tag in ("OrgnlGrpInf", "OrgnlGrpInfAndSts")]
     return named[0] if len(named) == 1 else None
@@ -163,7 +167,7 @@ def _original(element: Element, message: Element) -> values.Original:
 
 
 def header(element: Element) -> values.Header:
-    """The business application header."""
+    """Build a `Header` from an AppHdr element."""
 
     def side(tag: str) -> values.Agent | None:
         company = party(element.find(f"{tag}/OrgId"))
@@ -310,14 +314,18 @@ def _order(order: Element, _: Element) -> values.Order:
 
 
 def _built(element: Element, tag: str, kind: type[_T]) -> tuple[_T, ...]:
-    """What the children with this name were turned into."""
+    """Return the values that were built for the children with this tag."""
     found = tuple(child.value for child in element.all(tag))
-    invariant(all(isinstance(each, kind) for each in found), "a part was not built", tag=tag)
+    invariant(
+        all(isinstance(each, kind) for each in found),
+        "a child element has no value of the expected type",
+        tag=tag,
+    )
     return found  # type: ignore[return-value]  # the line above has checked each
 
 
 def batch(batch: Element, _: Element | None = None) -> values.Batch:
-    """Payments from one account, with the orders that are there."""
+    """Build a `Batch` from a `PmtInf` element, with the orders that it still contains."""
     return values.Batch(
         _text(batch, "PmtInfId"),
         _text(batch, "ReqdExctnDt/Dt", "ReqdExctnDt/DtTm", "ReqdExctnDt"),
@@ -361,7 +369,7 @@ def _recalled_payment(payment: Element, message: Element) -> values.RecalledPaym
 
 
 def _recalled(part: Element, case: values.Case | None) -> Iterator[values.RecalledPayment]:
-    """The payments of one original message. It may be named once for all of them, and so may the case."""
+    """Yield the recalled payments of one original message, applying group-level ids and case."""
     group = part.find("OrgnlGrpInfAndCxl")
     case = _case(group) or case
     for payment in _built(part, "TxInf", values.RecalledPayment):
@@ -430,7 +438,7 @@ def _report_request(message: Element, _: Element) -> values.ReportRequest:
 
 
 def initiation(message: Element, _: Element | None = None) -> values.Initiation:
-    """A customer's orders, with the batches that are there."""
+    """Build an `Initiation` from a pain.001, with the batches that it still contains."""
     return values.Initiation(
         _text(message, "GrpHdr/MsgId"),
         _text(message, "GrpHdr/CreDtTm"),
@@ -451,7 +459,9 @@ PARTS: Final[dict[str, Callable[[Element, Element], object]]] = {
     "Order": _order,
     "Batch": batch,
 }
-"""Groups that are turned into values as soon as they end, so that a file's elements are never all in memory."""
+"""Groups that are converted to values as soon as they end, so that a file's elements are never all
+in memory.
+"""
 
 MESSAGES: Final[dict[str, Callable[[Element, Element], values.Content]]] = {
     "CustomerTransfer": lambda message, _: _built(message, "CdtTrfTxInf", values.CustomerTransfer)[
@@ -466,4 +476,4 @@ MESSAGES: Final[dict[str, Callable[[Element, Element], values.Content]]] = {
     "ReportRequest": _report_request,
     "Initiation": initiation,
 }
-"""By the group's name in `message_definitions`."""
+"""The builders of whole messages, by group name in `message_definitions`."""

@@ -1,6 +1,7 @@
-"""What settlement needs of each kind of message, as values that never change.
+"""Immutable dataclasses with the fields of each ISO 20022 message that settlement needs.
 
-Texts are as the sender wrote them; moments too, with their offset from UTC. What may be missing in a message is None or empty here.
+Texts and timestamps are kept as the sender wrote them, including UTC offsets. Absent optional
+fields are None or empty.
 """
 
 from dataclasses import dataclass, field
@@ -11,13 +12,13 @@ from tallystick.network.iso20022.xml_element import Amount
 
 @dataclass(frozen=True, slots=True)
 class Agent:
-    """A bank, by whatever names it."""
+    """A financial institution, identified by BIC, LEI, clearing system member id or name."""
 
     bic: str | None
     lei: str | None
     clearing_system: str | None
     member_id: str | None
-    """Its number in that clearing system."""
+    """The member id in the clearing system."""
     name: str | None
 
 
@@ -32,7 +33,7 @@ class Birth:
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """A customer."""
+    """A person or organization that is party to a payment, such as the debtor or creditor."""
 
     name: str | None
     bic: str | None
@@ -45,24 +46,24 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """An account at a bank: an IBAN, or a number of the bank's own."""
+    """A bank account, identified by IBAN or by a bank-assigned number."""
 
     iban: str | None
     number: str | None
     currency: str | None
     alias: str | None = None
-    """Another name for it, such as the 40 hex digits of an account on the ledger."""
+    """A proxy for the account, such as the 40 hex digits of a ledger account id."""
 
 
 @dataclass(frozen=True, slots=True)
 class Remittance:
-    """What the payment is for."""
+    """Remittance information, which says what a payment is for."""
 
     texts: tuple[str, ...]
     references: tuple[str, ...]
-    """Creditors' references (ISO 11649 and others)."""
+    """Creditor references (ISO 11649 and others)."""
     documents: tuple[str, ...]
-    """Numbers of invoices."""
+    """Invoice numbers."""
     structured: tuple[str, ...] = field(default=(), compare=False)
     """Each complete `Strd` element as XML in its 2019 form, with document types and amounts."""
 
@@ -78,14 +79,14 @@ class Header:
     service: str | None
     created: str
     copy: str | None
-    """CODU, COPY or DUPL, if it is no original."""
+    """CODU, COPY or DUPL if the message is a copy or duplicate, otherwise None."""
     possible_duplicate: bool
     version: str = "head.001.001.02"
 
 
 @dataclass(frozen=True, slots=True)
 class PaymentIds:
-    """How payer, banks and clearing systems call a payment."""
+    """The ids of a payment: instruction id, end-to-end id, transaction id and UETR."""
 
     instruction: str | None
     end_to_end: str | None
@@ -95,7 +96,7 @@ class PaymentIds:
 
 @dataclass(frozen=True, slots=True)
 class Original:
-    """The earlier payment that a message is about."""
+    """The original payment that a return, recall or status refers to."""
 
     message_id: str | None
     message_name: str | None
@@ -106,7 +107,7 @@ class Original:
 
 @dataclass(frozen=True, slots=True)
 class Reason:
-    """Why something was rejected, returned or recalled."""
+    """The reason for a rejection, return or recall."""
 
     code: str | None
     texts: tuple[str, ...]
@@ -114,7 +115,7 @@ class Reason:
 
 @dataclass(frozen=True, slots=True)
 class Underlying:
-    """The customers' payment that a cover payment is for."""
+    """The underlying customer credit transfer of a cover payment."""
 
     debtor: Party
     debtor_account: Account | None
@@ -128,7 +129,7 @@ class Underlying:
 
 @dataclass(frozen=True, slots=True)
 class CustomerTransfer:
-    """pacs.008: a bank pays another one for customers."""
+    """A customer credit transfer between banks (pacs.008)."""
 
     message_id: str
     created: str
@@ -149,12 +150,12 @@ class CustomerTransfer:
     purpose: str | None
     remittance: Remittance
     from_time: str | None = None
-    """The time of its settlement date before which it must not settle."""
+    """The earliest time at which it may settle on its settlement date."""
 
 
 @dataclass(frozen=True, slots=True)
 class BankTransfer:
-    """pacs.009: a bank pays another one for itself, or covers a customers' payment."""
+    """A financial institution credit transfer (pacs.009), for the bank itself or as a cover."""
 
     message_id: str
     created: str
@@ -174,14 +175,14 @@ class BankTransfer:
     purpose: str | None
     remittance: Remittance
     covers: Underlying | None
-    """A cover payment has the UETR of the customers' payment."""
+    """The underlying customer payment, if this is a cover. Both have the same UETR."""
     from_time: str | None = None
-    """The time of its settlement date before which it must not settle."""
+    """The earliest time at which it may settle on its settlement date."""
 
 
 @dataclass(frozen=True, slots=True)
 class Return:
-    """pacs.004: money comes back."""
+    """A payment return (pacs.004)."""
 
     message_id: str
     created: str
@@ -197,7 +198,7 @@ class Return:
 
 @dataclass(frozen=True, slots=True)
 class PaymentStatus:
-    """What became of one payment."""
+    """The status of one payment in a status report."""
 
     original: Original
     status: str | None
@@ -208,7 +209,7 @@ class PaymentStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """What became of a whole message."""
+    """The status of a whole original message in a status report."""
 
     message_id: str
     message_name: str
@@ -218,7 +219,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class StatusReport:
-    """pacs.002."""
+    """A payment status report (pacs.002)."""
 
     message_id: str
     created: str
@@ -228,7 +229,7 @@ class StatusReport:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """What an investigation is called, and by whom."""
+    """An investigation case: its id and its creator."""
 
     case_id: str
     creator: Agent | Party
@@ -236,18 +237,18 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class RecalledPayment:
-    """A payment that its sender wants back."""
+    """One payment that a recall asks to cancel."""
 
     recall_id: str | None
     original: Original
     reasons: tuple[Reason, ...]
     case: Case | None = None
-    """Its own, or that of its group or message."""
+    """The payment's own case, or else that of its group or message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recall:
-    """camt.056."""
+    """A payment cancellation request, or recall (camt.056)."""
 
     message_id: str
     created: str
@@ -270,7 +271,7 @@ class ResolvedPayment:
 
 @dataclass(frozen=True, slots=True)
 class RecallResolution:
-    """camt.029: the payee's bank responds to a recall."""
+    """The response of the payee's bank to a recall (camt.029)."""
 
     message_id: str
     created: str
@@ -281,7 +282,7 @@ class RecallResolution:
 
 @dataclass(frozen=True, slots=True)
 class AskedPayment:
-    """A payment that somebody asks about."""
+    """One payment whose status is requested in a pacs.028."""
 
     request_id: str | None
     original: Original
@@ -291,7 +292,7 @@ class AskedPayment:
 
 @dataclass(frozen=True, slots=True)
 class StatusRequest:
-    """pacs.028."""
+    """A payment status request (pacs.028)."""
 
     message_id: str
     created: str
@@ -300,11 +301,11 @@ class StatusRequest:
 
 @dataclass(frozen=True, slots=True)
 class AskedReport:
-    """One report that is asked for."""
+    """One report that is requested in a camt.060."""
 
     request_id: str | None
     message_name: str
-    """Such as camt.053.001.08."""
+    """The requested message type, such as camt.053.001.08."""
     account: Account | None
     owner: Agent | Party
     servicer: Agent | None
@@ -314,7 +315,7 @@ class AskedReport:
 
 @dataclass(frozen=True, slots=True)
 class ReportRequest:
-    """camt.060."""
+    """An account reporting request (camt.060)."""
 
     message_id: str
     created: str
@@ -323,12 +324,12 @@ class ReportRequest:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """One payment that a customer orders."""
+    """One credit transfer in a customer's pain.001."""
 
     ids: PaymentIds
     amount: Amount
     paid_in: str
-    """The currency that arrives: another one than the amount's if the customer leaves the conversion to the bank."""
+    """The currency of transfer. It differs from the amount's if the bank is to convert."""
     creditor_agent: Agent | None
     creditor: Party | None
     creditor_account: Account | None
@@ -340,11 +341,13 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Payments from one account on one day."""
+    """A payment information block of a pain.001: orders from one account with one execution
+    date.
+    """
 
     batch_id: str
     execution: str
-    """A date, or a moment."""
+    """The requested execution date, or date and time."""
     debtor: Party
     debtor_account: Account
     debtor_agent: Agent
@@ -353,7 +356,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Initiation:
-    """pain.001: a customer orders payments."""
+    """A customer credit transfer initiation (pain.001)."""
 
     message_id: str
     created: str

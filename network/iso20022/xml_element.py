@@ -1,4 +1,4 @@
-"""One element of a message while it is read, and the way to what lies below it."""
+"""The in-memory form of an XML element while a message is read, with lookups by path."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -9,7 +9,7 @@ from tallystick.network.iso20022.structure_notation import Group
 
 @dataclass(frozen=True, slots=True)
 class Amount:
-    """Money in minor units of its currency."""
+    """An amount of money in the minor units of its currency."""
 
     currency: str
     minor: int
@@ -17,33 +17,33 @@ class Amount:
 
 @dataclass(slots=True, eq=False)
 class Element:
-    """An element with what was found in it so far."""
+    """An XML element, with the children and validation state collected so far."""
 
     tag: str
     content: Group | Format
     line: int
     number: int = 0
-    """Which one of several with its name, from 1 on; 0 if there can be one only."""
+    """The 1-based index among siblings with the same tag, or 0 if the element cannot repeat."""
     namespace: str = ""
     children: list["Element"] = field(default_factory=list)
     text: str = ""
-    """In its canonical spelling."""
+    """The text, in canonical form."""
     currency: str = ""
     amount: Amount | None = None
     payments: int = 0
-    """How many payments it holds."""
+    """The number of payments that the element contains."""
     total: int | None = 0
-    """Their amounts together, as `amounts.to_add` has them; None if one is not known."""
+    """The sum of their amounts, scaled by `amounts.to_add`, or None if one is unknown."""
     value: object = None
-    """What a payment was turned into. Its children are gone then."""
+    """The value built from a payment element, whose children are then discarded."""
     place: int = -1
-    """Where the last child stands in the group's order."""
+    """The position of the last child in the group's sequence."""
     times: int = 0
-    """How often that child came in a row."""
+    """The number of consecutive occurrences of the last child."""
     misfits_before: int = 0
 
     def find(self, path: str) -> "Element | None":
-        """The first element at a path such as `PmtId/UETR`."""
+        """Return the first element at a path such as `PmtId/UETR`, or None."""
         found = self
         for tag in path.split("/"):
             for child in found.children:
@@ -55,23 +55,26 @@ class Element:
         return found
 
     def below_header(self, path: str) -> "Element | None":
-        """What lies at a path in the group's header, which is the first child. Nothing else is searched: payments ask, and may be many."""
+        """Return the element at a path in the group header (`GrpHdr`), or None.
+
+        Only the first child is examined, because this is called for each of possibly many payments.
+        """
         first = self.children[0] if self.children else None
         return first.find(path) if first is not None and first.tag == "GrpHdr" else None
 
     def sum_up(self, parts: "Iterable[Element]") -> None:
-        """Add how many payments the parts hold, and their total."""
+        """Add the payment counts and totals of `parts` to this element's."""
         for part in parts:
             self.payments += part.payments
             known = self.total is not None and part.total is not None
             self.total = (self.total or 0) + (part.total or 0) if known else None
 
     def all(self, tag: str) -> Iterator["Element"]:
-        """The children with this name."""
+        """Iterate over the children with this tag."""
         return (child for child in self.children if child.tag == tag)
 
     def words(self, *paths: str) -> str | None:
-        """The text at the first of these paths that exists."""
+        """Return the text at the first of these paths that exists, or None."""
         for path in paths:
             found = self.find(path)
             if found is not None:

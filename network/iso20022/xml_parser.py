@@ -1,7 +1,8 @@
-"""Parses XML that strangers wrote, as a stream, with Expat: elements and texts, and nothing that could expand, open or contact anything.
+"""Streaming parser for untrusted XML, based on Expat, with no entity expansion or external access.
 
-A document type, which is where entities are declared, is refused where it begins, and so is XInclude. Comments and processing instructions are
-passed over. Several XML documents one after the other in a file are taken as such: banks' archives hold them.
+A DOCTYPE, which is where entities are declared, is rejected as soon as it starts, and so is
+XInclude. Comments and processing instructions are ignored. A file may contain several concatenated
+XML documents, as banks' archives do.
 """
 
 import re
@@ -15,16 +16,16 @@ from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.wire.errors import present
 
 PIECE_BYTES: Final = 1024 * 1024
-"""Expat begins a token anew with each piece, so pieces are not small."""
+"""The chunk size. It is large because Expat rescans an incomplete token with each new chunk."""
 
 SEPARATOR: Final = " "
-"""Stands between an element's namespace and its name."""
+"""Separates an element's namespace from its local name."""
 
 _XINCLUDE: Final = "http://www.w3.org/2001/XInclude"
 _GAP: Final = re.compile(rb"(?:[ \t\r\n]|\xef\xbb\xbf)*")
-"""What may stand before a document: white space and byte order marks."""
+"""Matches what may precede a document: whitespace and byte order marks."""
 _FILLING: Final = re.compile(rb"[ \t\r\n\x00\x1a]*\Z")
-"""What mainframes and DOS put after the end: zeros up to a record's length, and Ctrl-Z."""
+"""Matches trailing padding from mainframes and DOS: zero bytes and Ctrl-Z."""
 
 _CODES: Final = expat.errors.codes
 _NEXT_ONE: Final = {
@@ -32,7 +33,7 @@ _NEXT_ONE: Final = {
     _CODES[expat.errors.XML_ERROR_MISPLACED_XML_PI],
     _CODES[expat.errors.XML_ERROR_INVALID_TOKEN],
 }
-"""After a document's end, these say that something follows."""
+"""Expat errors that, after the end of a document, mean that more content follows."""
 _CUT: Final = {
     _CODES[expat.errors.XML_ERROR_NO_ELEMENTS],
     _CODES[expat.errors.XML_ERROR_UNCLOSED_TOKEN],
@@ -42,18 +43,18 @@ _CUT: Final = {
 _HINTS: Final = {
     _CODES[
         expat.errors.XML_ERROR_INVALID_TOKEN
-    ]: " In texts, & is written &amp; and < is written &lt;, and control characters are not allowed.",
+    ]: " In text, write & as &amp; and < as &lt;. Control characters are not allowed.",
     _CODES[
         expat.errors.XML_ERROR_UNDEFINED_ENTITY
-    ]: " Only &amp; &lt; &gt; &quot; and &apos; are known: write the letter itself.",
+    ]: " Only &amp; &lt; &gt; &quot; and &apos; are defined: use the character itself.",
     _CODES[
         expat.errors.XML_ERROR_UNBOUND_PREFIX
-    ]: " A part of a larger document was saved without its xmlns declarations.",
+    ]: " The file may be part of a larger document that was saved without its xmlns declarations.",
 }
 
 
 class Listener(Protocol):
-    """Whoever wants the elements. `name` is the namespace, a space and the local name; attributes are alike."""
+    """Receives XML parser events. Names consist of the namespace, a space and the local name."""
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None: ...
 
@@ -63,27 +64,34 @@ class Listener(Protocol):
 
 
 def parse(pieces: Iterable[bytes], listener: Listener) -> None:
-    """Hand the whole file to the listener. `Unreadable` if it is not harmless, whole XML within the bounds; then nothing of it counts."""
+    """Parse a whole file and pass its events to `listener`.
+
+    Raises:
+        Unreadable: The file is malformed, unsafe, truncated or over a limit. All events received so
+            far must then be discarded.
+    """
     for _ in parsed(pieces, listener):
         pass
 
 
 def parsed(pieces: Iterable[bytes], listener: Listener) -> Iterator[None]:
-    """As `parse`, with a rest after each piece, in which the caller can take what the listener has found."""
+    """Parse like `parse`, but yield after each chunk so that the caller can collect results."""
     document: _Document | None = None
     line, documents = 1, 0
     for text, encoding, last in _texts(pieces):
         piece, place = text.encode(), 0
         while True:
             if document is None:
-                begin = present(_GAP.match(piece, place), "a gap may be empty").end()
+                begin = present(
+                    _GAP.match(piece, place), "the gap pattern failed to match an empty string"
+                ).end()
                 line += piece.count(b"\n", place, begin)
                 if begin == len(piece) or (documents and _FILLING.match(piece, begin)):
                     break
                 documents += 1
                 if documents > bounds.MESSAGES_MAX:
                     raise Unreadable(
-                        f"The file holds more than {bounds.MESSAGES_MAX} documents: split it."
+                        f"The file contains more than {bounds.MESSAGES_MAX} documents: split it."
                     )
                 document, place = (
                     _Document(listener, line, None if documents == 1 else encoding),
@@ -100,7 +108,7 @@ def parsed(pieces: Iterable[bytes], listener: Listener) -> Iterator[None]:
 
 
 def _texts(pieces: Iterable[bytes]) -> Iterator[tuple[str, str, bool]]:
-    """The file's text in large pieces, each with the file's encoding and whether it is the last."""
+    """Decode a file in large chunks, yielding (text, encoding, whether it is the last chunk)."""
     size = 0
     held = bytearray()
     decoder: Decoder | None = None
@@ -120,10 +128,10 @@ def _texts(pieces: Iterable[bytes]) -> Iterator[tuple[str, str, bool]]:
 
 
 class _Document:
-    """One XML document within the file."""
+    """The parser for one XML document within a file."""
 
     def __init__(self, listener: Listener, line: int, encoding: str | None) -> None:
-        """`encoding` is the file's, if this is not its first document."""
+        """Create the parser. `encoding` is the file's encoding, or None for its first document."""
         self._listener = listener
         self._encoding = encoding
         self._declared: str | None = None
@@ -144,17 +152,22 @@ class _Document:
 
     @property
     def line(self) -> int:
-        """Where the parser is, or where it stopped."""
+        """The parser's current line in the file."""
         return self._line_before + self._parser.CurrentLineNumber
 
     def close(self) -> int:
-        """Free the parser, and return the line where it stopped. The two refer to each other, so its buffers would wait for a garbage collection."""
+        """Free the parser and return its last line.
+
+        This breaks a reference cycle that would keep its buffers until the next garbage collection.
+        """
         line = self.line
         del self._parser
         return line
 
     def feed(self, piece: bytes, place: int, last: bool) -> tuple[bytes, int] | None:
-        """Parse a piece from a place on. Returns what follows the document's end, if something does: a piece and the place in it."""
+        """Parse a chunk from offset `place`. If the document ends early, return (chunk, next
+        offset).
+        """
         self._begins = self._begins or piece[place : place + 1] == b"<"
         try:
             self._parser.Parse(memoryview(piece)[place:], last)
@@ -171,29 +184,35 @@ class _Document:
         line = self._line_before + error.lineno
         if not self._begins:
             if self._encoding is None:
-                return Unreadable(f"The file is not XML: line {line} is no element.")
-            return Unreadable(f"Line {line} has something else than XML after a document's end.")
+                return Unreadable(
+                    f"The file is not XML: line {line} does not start with an element."
+                )
+            return Unreadable(f"Line {line} contains non-XML content after the end of a document.")
         if error.code in _CUT:
-            return Unreadable(f"The file was cut short: it ends in line {line}, within an element.")
+            return Unreadable(f"The file is truncated: it ends on line {line}, inside an element.")
         said = expat.ErrorString(error.code)
         return Unreadable(
-            f"Line {line}, column {error.offset + 1} is not well-formed XML: {said}.{_HINTS.get(error.code, '')}"
+            f"The XML is not well-formed at line {line}, column {error.offset + 1}: "
+            f"{said}.{_HINTS.get(error.code, '')}"
         )
 
     def _declaration(self, _: str, encoding: str | None, __: int) -> None:
         self._declared = encoding
 
     def _agree(self) -> None:
-        """Refuse a further document in another encoding than the file's first one: its letters would change."""
+        """Reject a later document whose encoding differs from the file's, as it would be
+        misread.
+        """
         if self._encoding is not None and not same_letters(self._encoding, self._declared):
             raise Unreadable(
-                f"Line {self.line} begins a document in {self._declared or 'UTF-8'}, and the file began in another encoding: "
-                "save each in a file of its own."
+                f"Line {self.line} starts a document in {self._declared or 'UTF-8'}, but the "
+                "file started in a different encoding: save each document in a separate file."
             )
 
     def _doctype(self, *_: object) -> None:
         raise Unreadable(
-            f"Line {self.line} begins a document type (DOCTYPE), which messages never have: it could define entities."
+            f"Line {self.line} contains a DOCTYPE, which is not allowed because it could "
+            "define entities."
         )
 
     def _start(self, name: str, attributes: dict[str, str]) -> None:
@@ -201,9 +220,14 @@ class _Document:
             self._agree()
         self._depth += 1
         if self._depth > bounds.DEPTH_MAX:
-            raise Unreadable(f"Line {self.line} lies deeper than {bounds.DEPTH_MAX} elements.")
+            raise Unreadable(
+                f"Line {self.line} is nested more than {bounds.DEPTH_MAX} elements deep."
+            )
         if name.startswith(_XINCLUDE):
-            raise Unreadable(f"Line {self.line} includes another file (XInclude): send it whole.")
+            raise Unreadable(
+                f"Line {self.line} uses XInclude, which is not allowed: put the whole message in "
+                "one file."
+            )
         self._listener.start(name, attributes, self.line)
 
     def _end(self, _: str) -> None:

@@ -1,6 +1,7 @@
-"""Writes elements of messages, as text. A text is escaped in one place, `leaf`, and whatever is empty is left out.
+"""Helpers that write the XML elements of messages as strings, omitting empty elements.
 
-Lengths are cut to what the schemas allow, so that no text of a stranger makes an answer invalid.
+All text passes through `leaf`, which escapes it and truncates it to the schema's limit, so
+untrusted input cannot make a response invalid.
 """
 
 import re
@@ -16,13 +17,13 @@ from tallystick.network.wire.errors import invariant
 _DECLARATION: Final = '<?xml version="1.0" encoding="UTF-8"?>\n'
 _ESCAPED: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#xD;"})
 _NO_XML: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""Characters that XML 1.0 cannot hold, not even escaped."""
+"""Matches characters that XML 1.0 does not allow, even when escaped."""
 
 _CODE: Final = re.compile("[A-Z][A-Z0-9]{3}")
 
 
 def leaf(tag: str, text: str | None, length_max: int = 35) -> str:
-    """An element that holds a text; nothing if there is none."""
+    """Return an element with escaped text of at most `length_max` characters, or "" for no text."""
     if not text:
         return ""
     plain = _NO_XML.sub("\ufffd", text[:length_max]).translate(_ESCAPED)
@@ -30,27 +31,27 @@ def leaf(tag: str, text: str | None, length_max: int = 35) -> str:
 
 
 def branch(tag: str, *parts: str) -> str:
-    """An element that holds others; nothing if these are all empty."""
+    """Return an element that contains `parts`, or "" if they are all empty."""
     content = "".join(parts)
     return f"<{tag}>{content}</{tag}>" if content else ""
 
 
 def document(name: str, *parts: str) -> str:
-    """The Document of a message."""
+    """Return the `Document` element for the message type `name`."""
     return f'<Document xmlns="{NAMESPACE}{name}">{"".join(parts)}</Document>'
 
 
 def file(header: str, document: str) -> bytes:
-    """A file with one message, in an envelope if there is a header."""
+    """Return a complete XML file with one message, wrapped in an `Envelope` if it has a header."""
     content = f"<Envelope>{header}{document}</Envelope>" if header else document
     return f"{_DECLARATION}{content}\n".encode()
 
 
 def moment(tag: str, at: datetime | None) -> str:
-    """A moment with its offset from UTC in digits, as CBPR+ wants it."""
+    """Return a date-time element with a numeric UTC offset, as CBPR+ requires."""
     if at is None:
         return ""
-    invariant(at.tzinfo is not None, "a moment in a message needs its offset from UTC", tag=tag)
+    invariant(at.tzinfo is not None, "a date-time in a message has no UTC offset", tag=tag)
     return (
         f"<{tag}>{at.isoformat(timespec='milliseconds' if at.microsecond else 'seconds')}</{tag}>"
     )
@@ -67,14 +68,14 @@ def amount(tag: str, money: Amount | None) -> str:
 
 
 def code(tag: str, text: str | None) -> str:
-    """A code of a public list, which has four characters, or else a text of one's own."""
+    """Return an element with a four-character external code in `Cd`, or other text in `Prtry`."""
     if not text:
         return ""
     return branch(tag, leaf("Cd" if _CODE.fullmatch(text) else "Prtry", text))
 
 
 def agent(tag: str, bank: Agent | None) -> str:
-    """A bank."""
+    """Return the element that identifies a bank, or "" for None."""
     if bank is None:
         return ""
     system = bank.clearing_system
@@ -91,7 +92,7 @@ def agent(tag: str, bank: Agent | None) -> str:
 
 
 def party(tag: str, customer: Party | None) -> str:
-    """A customer: his name and, of a company, its public ids. Numbers of people's papers are left out."""
+    """Return a party element with the name and any public organization ids, but no personal ids."""
     if customer is None:
         return ""
     company = branch("OrgId", leaf("AnyBIC", customer.bic), leaf("LEI", customer.lei))
@@ -99,7 +100,7 @@ def party(tag: str, customer: Party | None) -> str:
 
 
 def either(tag: str, who: Agent | Party | None) -> str:
-    """A customer or a bank, where both can stand."""
+    """Return an element that contains either a party (`Pty`) or an agent (`Agt`)."""
     if isinstance(who, Party):
         return branch(tag, party("Pty", who))
     return branch(tag, agent("Agt", who))

@@ -1,6 +1,7 @@
-"""Lets the published schemas judge messages as well, where an operator has them. They are not shipped with this package.
+"""Optional validation against the published XML schemas, which the operator must supply.
 
-Needs lxml, the extra "iso". Its parser never sees a stranger's file: elements come from our own reader, one by one.
+Requires lxml (the `iso` extra). Its parser never sees untrusted files: it is given elements one at
+a time by this package's own parser.
 """
 
 import re
@@ -21,10 +22,14 @@ _NAMESPACE: Final = re.compile(r"\{[^}]*\}")
 
 
 class Schemas:
-    """XML schemas by the namespace of what they describe."""
+    """A set of XML schemas, indexed by target namespace."""
 
     def __init__(self, files: Iterable[tuple[str, bytes]]) -> None:
-        """`files` are names and contents. `Unreadable` names one that is no schema, or describes what another one does."""
+        """Compile schemas from (file name, content) pairs.
+
+        Raises:
+            Unreadable: A file is not a schema, or has the same target namespace as another.
+        """
         self._schemas: dict[str, Any] = {}
         parser = etree.XMLParser(resolve_entities=False, no_network=True, load_dtd=False)
         for name, content in files:
@@ -36,7 +41,7 @@ class Schemas:
             namespace = root.get("targetNamespace", "")
             if namespace in self._schemas:
                 raise Unreadable(
-                    f"{name} describes {namespace}, as another schema does: keep one of them."
+                    f"{name} and another schema both define {namespace}: keep only one of them."
                 )
             self._schemas[namespace] = schema
 
@@ -44,13 +49,13 @@ class Schemas:
         return namespace in self._schemas
 
     def judge(self, namespace: str) -> "Judge | None":
-        """Who judges a message in this namespace; None if there is no schema for it."""
+        """Return a validator for one message in this namespace, or None if it has no schema."""
         schema = self._schemas.get(namespace)
         return None if schema is None else Judge(schema)
 
 
 class Judge:
-    """Collects the elements of one AppHdr or Document, then says what its schema finds."""
+    """Collects the elements of one AppHdr or Document and validates them against its schema."""
 
     def __init__(self, schema: Any) -> None:
         self._schema = schema
@@ -74,7 +79,7 @@ class Judge:
         self._builder.end(self._tags.pop())
 
     def faults(self) -> list[Fault]:
-        """What the schema finds, once the root has ended."""
+        """Return the schema validation errors. Call this after the root element has ended."""
         root = self._builder.close()
         if self._schema.validate(root):
             return []
@@ -98,7 +103,7 @@ def _elements_at(root: Any, path: str) -> list[Any]:
 
 
 def _braced(name: str) -> str:
-    """A name as lxml writes it: {namespace}name."""
+    """Convert an Expat name to lxml's format, {namespace}name."""
     namespace, _, tag = name.rpartition(" ")
     return f"{{{namespace}}}{tag}" if namespace else tag
 
@@ -109,4 +114,4 @@ def _fault(message: str, line: int) -> Fault:
     if found and found[2]:
         element = f"{element}/@{found[2]}"
     rule = _NAMESPACE.sub("", said).rstrip(". ")
-    return Fault(element, None, f"breaks its schema: {rule}", line, structural=True)
+    return Fault(element, None, f"violates the schema: {rule}", line, structural=True)

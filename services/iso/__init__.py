@@ -1,1 +1,3 @@
-"""A bank's ISO 20022 messages: taken, paid and answered."""
+"""The ISO 20022 gateway, which receives a bank's messages, pays them on the ledger and answers
+them.
+"""

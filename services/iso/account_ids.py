@@ -1,5 +1,8 @@
-"""How messages call an account that has no IBAN and no number of its bank's own: the bank's number on the ledger and the account's among its
-accounts, as in `2-17`. It fits where 40 hex digits do not, and leads back to them without a look anywhere.
+"""Short account numbers for messages about accounts that have no IBAN or bank-assigned number.
+
+A number such as `2-17` consists of the bank's participant id and the account's serial number. It
+fits in fields that are too short for the 40 hex digits of an account id, and converts back to the
+id without a lookup.
 """
 
 import re
@@ -14,12 +17,15 @@ _PARTICIPANT_MAX: Final = 2**32 - 1
 
 
 def number_of(participant: int, serial: int) -> str:
-    """What messages call the account."""
+    """Return the short account number to use in messages, such as `2-17`."""
     return f"{participant}-{serial}"
 
 
 def account_numbered(look: Look, number: str) -> bytes | None:
-    """The ledger account that has such a number, whether it exists or not; None if the text is none."""
+    """Return the account id for a short account number, or None if `number` is malformed.
+
+    The account need not exist.
+    """
     found = _NUMBER.fullmatch(number)
     if found is None or int(found[1]) > _PARTICIPANT_MAX:
         return None

@@ -1,10 +1,10 @@
-"""Reports of accounts, filled from the books: camt.053 for a day that is over, camt.052 for one that is not.
+"""Builds account reports from the books: camt.053 for a closed day, camt.052 for the current day.
 
-    reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone_of("Europe/Zurich"), known=hub)
+    reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone, known=source)
     async for file in reporter.day(CLOSED_DAY, account, date(2026, 12, 23), now): …
 
-Each page is read by itself, so memory and transactions stay small however long the day was. What a block did never changes, so the pages
-fit each other, and the same report asked for again has the same ids.
+Each page is a separate query, so memory use and transactions stay small on a busy day. Final blocks
+never change, so the pages are consistent and a repeated report has the same ids.
 """
 
 from collections.abc import AsyncIterator
@@ -47,17 +47,23 @@ from tallystick.services.iso.booked_balances import balances_after, count_unknow
 from tallystick.services.iso.report_entries import Known, Nothing, entries_of, moment_at, sides_of
 
 ENTRIES_MAX: Final = 1_000
-"""Entries on one page, which is a message of about 1.5 MB then. A page may have a few more: it never ends within a place."""
+"""Entries per page, which makes a message of about 1.5 MB. A page may have a few more, because
+entries at the same ledger position are never split.
+"""
 
 DECIMALS_MAX: Final = 5
-"""Decimals that an amount in a message can have."""
+"""Maximum number of decimal places of an amount in a message."""
 
 log = structlog.get_logger("iso")
 
 
 @dataclass(frozen=True, slots=True)
 class ReportFile:
-    """One message, and what its file is called. Both follow from what is reported, so a report that is made again replaces itself."""
+    """One page of a report, with its message id.
+
+    The id and the file name are derived from the reported data, so a regenerated report overwrites
+    the earlier file.
+    """
 
     message_id: str
     content: bytes
@@ -69,7 +75,7 @@ class ReportFile:
 
 @dataclass(frozen=True, slots=True)
 class _Wish:
-    """One report: an account's part of a day in one asset."""
+    """The parameters of one report: an account, an asset and a range of blocks within one day."""
 
     name: str
     report_id: str
@@ -95,15 +101,15 @@ class _Page:
 
 @dataclass(frozen=True, slots=True)
 class Reporter:
-    """Reports of one bank's accounts."""
+    """Generates reports for the accounts of one bank."""
 
     books: Books
     bank: int
-    """Its number on the ledger."""
+    """The bank's participant id."""
     by: Writer
-    """How messages call it."""
+    """How the bank identifies itself in messages."""
     zone: ZoneInfo
-    """In which days begin at midnight: the books' own."""
+    """The time zone of day boundaries. It must be the one that the books service uses."""
     known: Known = field(default_factory=Nothing)
     entries_max: int = ENTRIES_MAX
 
@@ -120,11 +126,16 @@ class Reporter:
         asked: Asked | None = None,
         header: Header | None = None,
     ) -> AsyncIterator[ReportFile]:
-        """Yield an account's reports of one day: `CLOSED_DAY`, `WITHIN_DAY` or `SINGLE` (its entries alone), one for each currency that it ever
-        held, page by page. `header`: that of the message that asked for them.
+        """Yield the pages of an account's reports for one day, one report per currency it has ever
+        held.
 
-        `Refused` for an account of another bank (FOREIGN_ACCOUNT), one that does not exist (NOT_FOUND), a day that is not over for a closed one,
-        or has not begun (NOT_READY).
+        Args:
+            name: `CLOSED_DAY`, `WITHIN_DAY` or `SINGLE` (entries without balances).
+            header: The header of the message that requested the reports.
+
+        Raises:
+            Refused: The account belongs to another bank (FOREIGN_ACCOUNT) or does not exist
+                (NOT_FOUND), or the day has not begun or, for `CLOSED_DAY`, not ended (NOT_READY).
         """
         for wish in await self.books.ask(self._wishes, name, account, day, asked):
             after, page, balance = Place(wish.first_height - 1, INDEX_MAX), 1, None
@@ -161,12 +172,15 @@ class Reporter:
                 after, page = found.next, page + 1
 
     def _explain_difference(self, look: Look, wish: _Wish) -> None:
-        """Log why a report's entries do not add up. Only unknown entries may be the cause."""
+        """Log a warning about a report whose entries do not add up to its closing balance.
+
+        The only valid cause is entries that this release cannot interpret.
+        """
         held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
         unknown = count_unknown(look, *held, wish.first_height, wish.last_height)
         invariant(
             unknown > 0,
-            "a report's entries do not lead from its opening balance to its closing balance",
+            "the report's opening balance plus its entries does not equal its closing balance",
             report=wish.report_id,
         )
         log.warning(
@@ -178,7 +192,9 @@ class Reporter:
     def _wishes(
         self, look: Look, name: str, account: bytes, day: date, asked: Asked | None
     ) -> list[_Wish]:
-        """What to report of a day, asset by asset. Assets that are no currencies have no place in a message."""
+        """Return the parameters of a day's report for each asset. Non-currency assets are
+        skipped.
+        """
         number = own_account(look, self.viewer, account)
         begin_ms = midnight_ms(day, self.zone)
         end_ms = midnight_ms(day + timedelta(days=1), self.zone)
@@ -210,7 +226,9 @@ class Reporter:
         return sorted(found, key=lambda wish: wish.money.currency)
 
     def _page(self, look: Look, wish: _Wish, after: Place) -> _Page:
-        """The next entries behind a place, and the balances around the whole day."""
+        """Return the next page of entries after `after`, with the day's opening and closing
+        balances.
+        """
         before = Place(wish.last_height + 1, 0)
         entries: list[Entry] = []
         wanted: Wanted | None = Wanted(
@@ -221,7 +239,8 @@ class Reporter:
             found = entries_of(look, self.known, page.lines, self.zone)
             entries += [each.entry for each in found]
             wanted = wanted.next(page)
-        # Numbers in the tables may be others than for the last page: the books can be made anew meanwhile.
+        # Look up the row numbers again, because the books may have been rebuilt since the last
+        # page.
         held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
         opening, _ = balances_after(look, *held, wish.first_height - 1)
         closing, spendable = balances_after(look, *held, wish.last_height)
@@ -234,14 +253,14 @@ def _check_day(look: Look, name: str, day: date, begin_ms: int, end_ms: int) -> 
     if name == CLOSED_DAY and now_ms < end_ms:
         raise Refused(
             RejectReason.NOT_READY,
-            f"{day} is not over in the books: ask for {WITHIN_DAY} until then.",
+            f"{day} has not ended yet in the books service. Request a {WITHIN_DAY} until it has.",
         )
     if now_ms < begin_ms:
-        raise Refused(RejectReason.NOT_READY, f"{day} has not begun in the books.")
+        raise Refused(RejectReason.NOT_READY, f"{day} has not started yet in the books service.")
 
 
 def has_place(asset: Asset) -> bool:
-    """Whether messages have words for this asset's amounts."""
+    """Return whether amounts of this asset can be expressed in an ISO 20022 message."""
     is_currency = len(asset.code) == 3 and currency_fault(asset.code) is None
     return is_currency and asset.exponent <= DECIMALS_MAX
 
@@ -249,7 +268,7 @@ def has_place(asset: Asset) -> bool:
 def _balances(
     wish: _Wish, found: _Page, opening: int, closing: int, is_first: bool, is_last: bool
 ) -> tuple[Balance, ...]:
-    """Opening and closing balance of a page; on the last one also what could be spent."""
+    """Return a page's opening and closing balances, plus the available balance on the last page."""
     if wish.name == SINGLE:
         return ()
     if wish.name == CLOSED_DAY:

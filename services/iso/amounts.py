@@ -1,4 +1,4 @@
-"""What a message pays, in the units of the ledger: a network may give a currency other decimals than ISO 4217 does."""
+"""Converts a message's amount to the ledger's minor units, whose scale may differ from ISO 4217."""
 
 from collections.abc import Mapping
 
@@ -12,30 +12,43 @@ from tallystick.services.iso.payment_status import Verdict, refused
 
 
 def amount_of(message: Message, exponents: Mapping[str, int]) -> Amount | Verdict:
-    """Return what a message pays in the ledger's minor units, or why it cannot be paid. `exponents`: the decimals of the network's assets."""
+    """Return a message's amount in the ledger's minor units, or the reason why it cannot be paid.
+
+    `exponents` maps each asset of the network to its number of decimal places.
+    """
     match message.content:
         case CustomerTransfer(settlement_method="COVE"):
             return refused(
-                "AG03", "A cover payment settles this one: send the pacs.009 that covers it."
+                "AG03",
+                "Settlement method COVE moves no funds. Send the covering pacs.009 to settle "
+                "this payment.",
             )
         case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
             return on_ledger(amount, exponents)
         case Initiation(batches=(batch,)) if batch.orders:
             order = batch.orders[0]
             if order.paid_in != order.amount.currency:
-                return refused("AM03", "Amounts are not converted: order what is to arrive.")
+                return refused(
+                    "AM03",
+                    "Currency conversion is not supported. State the amount in the currency of "
+                    "transfer.",
+                )
             return on_ledger(order.amount, exponents)
-    return broken("a message that does not pay was to be paid", name=message.name)
+    return broken("tried to pay a message that is not a payment", name=message.name)
 
 
 def on_ledger(amount: Amount, exponents: Mapping[str, int]) -> Amount | Verdict:
-    """Return the same money in the ledger's minor units, or why the ledger cannot hold it."""
+    """Convert an amount to the ledger's minor units, or return why the ledger cannot represent
+    it.
+    """
     exponent = exponents.get(amount.currency)
     if exponent is None:
-        return refused("AM03", f"{amount.currency} is not on this network.")
+        return refused("AM03", f"Currency {amount.currency} is not supported on this network.")
     minor, rest = divmod(amount.minor * 10**exponent, 10 ** decimals_of(amount.currency))
     if rest:
-        return refused("AM12", f"{amount.currency} has {exponent} decimals on this network.")
+        return refused(
+            "AM12", f"Too many decimal places: {amount.currency} has {exponent} on this network."
+        )
     if minor > AMOUNT_MINOR_MAX:
-        return refused("AM12", "The amount is above the largest that the ledger has.")
+        return refused("AM12", "The amount exceeds the maximum that the ledger supports.")
     return Amount(amount.currency, minor)

@@ -1,7 +1,10 @@
-"""The hub's HTTP interface: a message in, its answer out. XML is answered with XML, and everything else as all our servers do.
+"""The gateway's HTTP API, which accepts ISO 20022 messages and returns the responses to them.
 
-Whoever asks belongs to the hub's own bank: its payment hub hands messages in, and other people read. Other banks' hubs hand over messages with
-payments at an address of their own, and are known by what they seal (`interbank.receiver`).
+Messages are answered in XML. All other responses follow the conventions of the other services.
+
+Callers must belong to the gateway's own bank: its payment hub submits messages, and other users may
+read. Gateways of other banks deliver messages on a separate route, and are authenticated by their
+signed envelopes (`interbank.receiver`).
 """
 
 import time
@@ -41,14 +44,14 @@ from tallystick.wallet.transport.secret_file import read_secret_text
 
 XML: Final = "application/xml"
 LOOK_S: Final = 0.25
-"""How often a request looks whether its payment has ended, if nobody tells it."""
+"""Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 DECLARATION_END: Final = b"?>\n"
 
 VOICE: Final = Voice(
-    failed="The hub failed to answer; its log has the cause.",
-    stopped="The hub's database does not answer, or it stops.",
-    nothing_done="Nothing of it was taken.",
-    outcome_open="Whether it was taken is open: send the same message again, it is paid once.",
+    failed="The gateway failed to process the request. See its log for the cause.",
+    stopped="The gateway's database is unavailable, or the gateway is shutting down.",
+    nothing_done="No part of the request was accepted.",
+    outcome_open="The message may have been accepted. It is safe to resend it: it is paid at most once.",
 )
 
 ROUTES: Final = (
@@ -57,7 +60,8 @@ ROUTES: Final = (
         "POST",
         "/v1/iso20022",
         frozenset({Scope.GATEWAY}),
-        "Take ISO 20022 messages. The answer is what is known within a few seconds; the same body again gets the same answer, or the final one.",
+        "Submit ISO 20022 messages. The response gives the status that is known after a few "
+        "seconds. Resending the same body returns the same status, or the final one.",
         None,
         kinds=(XML,),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
@@ -67,7 +71,7 @@ ROUTES: Final = (
         "GET",
         "/v1/iso20022/{uetr}",
         frozenset({Scope.GATEWAY, Scope.READ_OWN}),
-        "The newest answers to the payments with this UETR.",
+        "Get the latest status reports for the payments with this UETR.",
         None,
         kinds=(XML,),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
@@ -77,12 +81,26 @@ ROUTES: Final = (
         "POST",
         PATH,
         None,
-        "Other banks' hubs hand over the messages of their payments here, sealed.",
+        "Receive encrypted payment messages from another bank's gateway.",
         None,
         kinds=("application/octet-stream",),
     ),
-    Route("healthz", "GET", "/healthz", None, "200 while the process runs.", common.HealthResponse),
-    Route("readyz", "GET", "/readyz", None, "200 while messages are worked on; else 503.", None),
+    Route(
+        "healthz",
+        "GET",
+        "/healthz",
+        None,
+        "Liveness check. Returns 200 while the process is running.",
+        common.HealthResponse,
+    ),
+    Route(
+        "readyz",
+        "GET",
+        "/readyz",
+        None,
+        "Readiness check. Returns 200 while messages are being processed, otherwise 503.",
+        None,
+    ),
     Route(
         "metrics",
         "GET",
@@ -92,11 +110,11 @@ ROUTES: Final = (
         None,
         kinds=("text/plain", "application/openmetrics-text"),
     ),
-    Route("openapi", "GET", "/openapi.json", None, "This description.", None),
+    Route("openapi", "GET", "/openapi.json", None, "This OpenAPI document.", None),
 )
 ABOUT: Final = About(
-    "Tallystick ISO 20022 hub",
-    "A bank's messages: taken, paid and answered.",
+    "Tallystick ISO 20022 gateway",
+    "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
     MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
     MappingProxyType({}),
 )
@@ -104,7 +122,7 @@ ABOUT: Final = About(
 
 @dataclass(frozen=True, slots=True)
 class ApiParts:
-    """What the handlers need."""
+    """The dependencies of the gateway's HTTP handlers."""
 
     bank: int
     database: Database
@@ -125,7 +143,9 @@ HUB: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
 
 
 def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Application:
-    """The application. `passed` takes what other banks' hubs hand over."""
+    """Create the gateway's web application. `passed` handles envelopes from other banks'
+    gateways.
+    """
     handlers: Mapping[str, Handler] = {
         "iso_take": _take,
         "iso_answers": _answers,
@@ -143,10 +163,10 @@ def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Applicat
 
 
 def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principal) -> Principal:
-    """Add `gateway` to a `submit` token whose subject is that of the gateway's own token.
+    """Add the scope `gateway` to a `submit` token that has the same subject as the gateway's token.
 
-    Tokens issued before that scope existed keep working for the bank itself. The file is read on
-    each such request, so a renewed token takes effect at once.
+    This keeps the bank's own tokens working if they were issued before that scope existed. The
+    token file is read on each such request, so a renewed token takes effect immediately.
     """
     scopes = principal.scopes
     if token_file is None or Scope.GATEWAY in scopes or Scope.SUBMIT not in scopes:
@@ -161,7 +181,7 @@ def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principa
 
 
 async def _take(request: web.Request) -> web.Response:
-    """Route `iso_take`."""
+    """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
     parts = _own(request)
     taken = await parts.intake.take([await request.read()], is_request=True)
     if taken.bad is not None:
@@ -173,7 +193,7 @@ async def _take(request: web.Request) -> web.Response:
 
 
 async def _answers(request: web.Request) -> web.Response:
-    """Route `iso_answers`."""
+    """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
     parts, uetr = _own(request), request.match_info["uetr"]
     try:
         keys = payment_ids(uetr.lower())
@@ -185,12 +205,16 @@ async def _answers(request: web.Request) -> web.Response:
         report = await parts.status_from_ledger(uetr.lower())
         found = [] if report is None else [report]
     if not found:
-        raise Refused(RejectReason.NOT_FOUND, f"no payment with the UETR {uetr_of(keys[0])} came")
+        raise Refused(
+            RejectReason.NOT_FOUND, f"no payment with UETR {uetr_of(keys[0])} has been received"
+        )
     return _xml(found)
 
 
 async def _known(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:
-    """The answers to these messages: final ones if they come in time, else that it is not known yet."""
+    """Wait up to `seconds` for final responses to these messages, and report the rest as
+    pending.
+    """
     until_s = time.monotonic() + seconds
     while left := await parts.database.read(store.open_among, numbers):
         rest_s = until_s - time.monotonic()
@@ -203,7 +227,7 @@ async def _known(parts: ApiParts, numbers: Sequence[int], seconds: float) -> lis
 
 
 def _xml(answers: Sequence[bytes]) -> web.Response:
-    """One answer as it is, several in one document."""
+    """Build an XML response. Multiple messages are wrapped in an `<Answers>` element."""
     if len(answers) == 1:
         return web.Response(body=answers[0], content_type=XML)
     bare = [each.partition(DECLARATION_END)[2] for each in answers]
@@ -214,14 +238,18 @@ def _xml(answers: Sequence[bytes]) -> web.Response:
 
 
 def _own(request: web.Request) -> ApiParts:
-    """The hub, for people and programs of its own bank."""
+    """Return the handlers' dependencies, after checking that the caller may act for this bank."""
     parts, principal = request.app[HUB], request[PRINCIPAL]
     if principal.participant != parts.bank:
-        raise Refused(RejectReason.FORBIDDEN, "This is the hub of another bank.")
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "This gateway belongs to another bank. Use your own bank's gateway.",
+        )
     if principal.accounts:
         raise Refused(
             RejectReason.FORBIDDEN,
-            "A token that is bound to accounts cannot use the gateway, which acts for the whole bank.",
+            "A token that is restricted to accounts cannot use the gateway, which acts for "
+            "the whole bank.",
         )
     return parts
 

@@ -42,10 +42,10 @@ class BankCodes:
         return next(filter(None, (self._bics.get(code[:n]) for n in self._lengths)), None)
 
     def excludes(self, iban: str, bic: str) -> bool:
-        """Return whether an IBAN is not one of this bank.
+        """Return whether an IBAN is known not to belong to the bank with this BIC.
 
-        If no code of the bank is configured, only a code of another bank or another country
-        excludes an IBAN.
+        If no bank code is configured for that bank, the IBAN is excluded only if it has another
+        bank's code or is from another country.
         """
         if (found := self.bic_of(iban)) is not None:
             return found[:8] != bic[:8]
@@ -54,7 +54,9 @@ class BankCodes:
 
 
 def is_same_bank(one: Agent | None, other: Agent | None) -> bool | None:
-    """Return whether two agents are one bank, ignoring branches; None if that cannot be told."""
+    """Return whether two agents are the same bank, ignoring branches, or None if that is
+    unknown.
+    """
     if one is None or other is None:
         return None
     if one.bic and other.bic:

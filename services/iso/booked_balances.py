@@ -1,6 +1,7 @@
-"""Balances and entries as banks book them: money that waits is booked when it goes, and not while it waits.
+"""Computes booked balances, in which a held payment is debited only when it settles.
 
-On the ledger it leaves the payer's account at once and lies aside, so the account's balance there is what can be spent. A statement names both.
+The ledger reserves the funds of a held payment immediately, so the ledger balance is the available
+balance. A statement shows both balances.
 """
 
 from typing import Final
@@ -16,14 +17,17 @@ from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import Line
 
 WAITS_AT_MOST: Final = 2
-"""Times `max_validity_ms`: nothing waits for longer than one, and ends in one of the blocks that follow."""
+"""Upper limit on the age of a held payment, in multiples of `max_validity_ms`. A hold lasts at most
+one such period and is resolved in one of the following blocks.
+"""
 
 
 def booked_minor(line: Line) -> int:
-    """What a line of an account's history changed in the booked balance."""
+    """Return the change in the booked balance caused by one line of an account's history."""
     if line.status is not Status.SETTLED or line.status in INTERIM:
         return 0
-    return line.moved_minor or -line.asked_minor  # 0: it had waited, and its money was aside
+    # 0 if the payment was held, because its funds were already reserved
+    return line.moved_minor or -line.asked_minor
 
 
 def count_unknown(look: Look, account: int, asset: int, first_height: int, last_height: int) -> int:
@@ -43,7 +47,7 @@ def count_unknown(look: Look, account: int, asset: int, first_height: int, last_
 
 
 def balances_after(look: Look, account: int, asset: int, height: int) -> tuple[int, int]:
-    """What was booked after a block, and what could be spent, in minor units."""
+    """Return an account's booked and available balances after a block, in minor units."""
     position = last_of(height)
     spendable = standing(look, account, asset, position).balance_minor
     longest_ms = WAITS_AT_MOST * look.genesis.parameters.max_validity_ms

@@ -1,6 +1,8 @@
-"""Whom a message concerns: it is sealed under the keys of them all, so that it is gone with any one of them.
+"""Determines the data subjects of a message.
 
-A return, a recall or a status may repeat the names of its payment anywhere, in free text too. So it concerns that payment's people (`interbank.original_payments`).
+A message is encrypted under the keys of all its data subjects, so erasing any one of them makes it
+unreadable. A return, recall or status report may repeat names from the original payment anywhere,
+even in free text, so it inherits that payment's data subjects (`interbank.original_payments`).
 """
 
 import re
@@ -28,20 +30,20 @@ from tallystick.services.personal_data.identifiers import ANYBODY, iban_mark, na
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 Originals = Mapping[str, Sequence[PersonId]]
-"""The people of earlier payments, by UETR."""
+"""The data subjects of earlier payments, by UETR."""
 
 _NAMED: Final = re.compile(
     rb"<(Dbtr|Cdtr)><Pty><Nm>([^<]*)</Nm>.*?</\1>(?:<\1Acct><Id><IBAN>([^<]*))?", re.DOTALL
 )
-"""Payer or payee where a message repeats an earlier payment, in the canonical form."""
+"""Matches the payer or payee of an original payment that is quoted in a canonical document."""
 _BEHIND: Final = re.compile(rb"<(?:UltmtDbtr|UltmtCdtr|InitgPty)>(?:<Pty>)?<Nm>([^<]*)</Nm>")
-"""Somebody for whom a payment is made, or who orders it for the payer."""
+"""Matches the name of an ultimate debtor, ultimate creditor or initiating party."""
 
 
 def people_in(
     vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
 ) -> list[tuple[PersonId, ...]]:
-    """Return the people of each message, given as its content and its canonical form. Those who are new become known."""
+    """Return the data subjects of each (content, canonical form) pair, registering any new ones."""
     living = vault.living(person for some in originals.values() for person in some)
     inherited, marks = [], []
     for content, canonical in messages:
@@ -57,7 +59,7 @@ def people_in(
 
 
 def uetrs_about(content: Content) -> list[str]:
-    """Return the UETRs of the earlier payments that a message is about."""
+    """Return the UETRs of the earlier payments that a message refers to."""
     match content:
         case Return():
             originals = [content.original]
@@ -69,7 +71,7 @@ def uetrs_about(content: Content) -> list[str]:
 
 
 def code_of(agent: Agent | None) -> str:
-    """Return how marks call a bank: by its BIC, or by its number in a clearing system. Empty if it has neither."""
+    """Return a bank's BIC, or else its clearing system member id, or "" if it has neither."""
     if agent is None:
         return ""
     member = f"{agent.clearing_system}/{agent.member_id}"
@@ -77,7 +79,7 @@ def code_of(agent: Agent | None) -> str:
 
 
 def _marks(content: Content) -> list[list[str]]:
-    """Return the marks of payer and payee. Where a message has neither, a bank's name stands for them."""
+    """Return the identifiers of the payer and the payee, falling back to a bank's name."""
     match content:
         case CustomerTransfer():
             return _customers(content)
@@ -89,13 +91,13 @@ def _marks(content: Content) -> list[list[str]]:
             order = batch.orders[0]
             payee = _party(order.creditor, order.creditor_account, order.creditor_agent)
             return [_party(batch.debtor, batch.debtor_account, batch.debtor_agent), payee]
-        case ReportRequest():  # its reports name whoever has paid or was paid
+        case ReportRequest():  # the reports may name any payer or payee
             return [[ANYBODY]]
     return [_bank(None)]
 
 
 def _with_named(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
-    """Return these marks, and those of the other people whom a document names."""
+    """Return `marks` plus the identifiers of any other parties that the document names."""
     found = list(marks)
     for _, name, iban in _NAMED.findall(canonical) if b"<Pty>" in canonical else ():
         found.append([_name(name), iban_mark(iban.decode())] if iban else [_name(name)])

@@ -1,8 +1,9 @@
 """Looks up which transaction has used a payment's id on the ledger.
 
-The ledger gives an id to one transaction, so that transaction decides the payment's status. The
-store cannot: it may have been restored from a backup, or have lost a message to an erasure. The
-gateway therefore asks here before it pays, refuses, cancels or reports a payment.
+The ledger allows only one transaction per id, so that transaction determines the payment's status.
+The store is not authoritative, because it may have been restored from a backup or have lost a
+message to an erasure. The gateway therefore does this lookup before it pays, rejects, cancels or
+reports a payment.
 """
 
 import asyncio
@@ -37,12 +38,14 @@ from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.submission.used_ids_bulk import perhaps_used
 
 ASK_S: Final = 5.0
-"""For so long the nodes are asked about one id."""
+"""Timeout for querying the nodes about one id."""
 TOGETHER: Final = 16
-"""Ids that are asked about at once, where each needs a question of its own."""
+"""Maximum number of concurrent lookups, for ids that need an individual query."""
 
 _BOOKS_BEHIND: Final = Verdict(
-    OPEN, None, "Only the bank's books can tell whether this was paid before, and they are behind."
+    OPEN,
+    None,
+    "The duplicate check is waiting for the bank's books service to catch up with the ledger.",
 )
 
 
@@ -51,8 +54,9 @@ class Earlier:
     """The transaction that has used an id."""
 
     verdict: Verdict
-    """Its status. PDNG also if it is unknown whether the id was used; the other fields are then
-    empty."""
+    """The transaction's status. It is also PDNG if the lookup failed, in which case the other
+    fields are empty.
+    """
     payee: bytes | None = None
     asset: str | None = None
     amount_minor: int | None = None
@@ -66,19 +70,23 @@ class Earlier:
 
 
 class PaidBefore:
-    """Looks up ids with the token of one wallet."""
+    """Checks whether payment ids have been used on the ledger, using one wallet's token."""
 
     def __init__(self, wallet: Wallet, books: Books) -> None:
-        """`books`: the bank's own, which are asked where nodes have pruned their old blocks and the network names no books."""
+        """Set up the check.
+
+        `books` is the bank's own books database. It is queried if the nodes have pruned their old
+        blocks and the network file lists no books service.
+        """
         self._wallet = wallet
         self._books = books
 
     async def among(
         self, ids: Sequence[bytes], account: AccountId | None = None
     ) -> dict[bytes, Earlier]:
-        """Return the transaction of each id that was used or may have been.
+        """Return the earlier transaction for each id that was used or may have been used.
 
-        All other ids were never used. `account` defaults to the wallet's own.
+        Ids that are missing from the result were never used. `account` defaults to the wallet's.
         """
         wallet = self._wallet
         account = account or wallet.account
@@ -109,9 +117,9 @@ class PaidBefore:
             return Earlier(_BOOKS_BEHIND)
 
     def _booked(self, look: Look, account: AccountId, id_: bytes) -> Earlier | None:
-        """Look the id up in the bank's books.
+        """Look up an id in the bank's books database.
 
-        They may lack only blocks so recent that the ledger still reserves their ids.
+        The database may lag only by blocks so recent that the ledger still reserves their ids.
         """
         wallet = self._wallet
         use = use_of_id(look, account, id_)
@@ -135,8 +143,8 @@ def unknown(why: str) -> Earlier:
 
 
 def earlier_of(outcome: ReceiptOutcome) -> Earlier:
-    """Describe the transaction of an outcome that has a receipt."""
-    signed = decode(present(outcome.receipt, "an outcome has no receipt").transaction)
+    """Summarize the transaction in an outcome's receipt."""
+    signed = decode(present(outcome.receipt, "the outcome has no receipt").transaction)
     note = note_of(signed)
     verdict = refusal_in(note) or verdict_on(outcome)
     if not isinstance(signed, MovesMoney):
@@ -145,7 +153,7 @@ def earlier_of(outcome: ReceiptOutcome) -> Earlier:
 
 
 def verdict_on(outcome: ReceiptOutcome) -> Verdict:
-    """Return what an outcome means to who sent the message."""
+    """Convert a ledger outcome to the ISO 20022 status to report to the sender."""
     match outcome:
         case Settled():
             receipt = outcome.receipt

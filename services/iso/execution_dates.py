@@ -1,6 +1,6 @@
-"""Finds payments that are meant for later. The hub pays at once and keeps nothing for a later day, so it takes none of them.
+"""Detects future-dated payments. The gateway rejects them because it only pays immediately.
 
-A day begins at midnight in the network's time zone. A time of day without an offset from UTC is one of that zone.
+Days begin at midnight in the network's time zone, which also applies to times without a UTC offset.
 """
 
 from datetime import date, datetime, time, timedelta
@@ -11,22 +11,28 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation, Return
 
 FUTURE_DATE: Final = "DT04"
-"""ISO 20022's reason: a date in the future is not supported."""
+"""The ISO 20022 reason code for "future date not supported"."""
 CLOCKS_DIFFER: Final = timedelta(seconds=60)
-"""By so much a time of day may lie ahead: a sender who means "now" writes what his own clock says."""
+"""How far in the future a requested time may be, to allow for skew in the sender's clock."""
 
 
 def too_early(message: Message, now: datetime) -> Fault | None:
-    """Return why a payment is not taken yet; None if its time has come, and for other messages. `now` is in the network's time zone."""
+    """Return a validation error if the message is a future-dated payment, otherwise None.
+
+    `now` must be in the network's time zone.
+    """
     for element, said in _dates_in(message):
         if _is_ahead(said, now):
-            rule = f"has not come yet (days begin in {now.tzinfo}), and this hub pays at once. Nothing of this file is paid or kept: send it again then"
+            rule = (
+                f"is in the future (time zone {now.tzinfo}), and this gateway does not schedule "
+                "payments. Nothing in this file was paid or stored: resend it when it is due"
+            )
             return Fault(element, said, rule, message.line)
     return None
 
 
 def _dates_in(message: Message) -> list[tuple[str, str]]:
-    """Return the elements that say when a message is paid, each with its day, or its day and time."""
+    """Return the elements that specify when to pay, each with its date or date-time value."""
     match content := message.content:
         case CustomerTransfer() | BankTransfer() if content.from_time is not None:
             day = content.settlement_date.isoformat()
@@ -39,7 +45,7 @@ def _dates_in(message: Message) -> list[tuple[str, str]]:
 
 
 def _is_ahead(said: str, now: datetime) -> bool:
-    """Whether a day, or a day and time, has not come yet. An offset behind a bare day is not looked at."""
+    """Return whether a date or date-time is in the future. A plain date's UTC offset is ignored."""
     day, clock = date.fromisoformat(said[:10]), said.partition("T")[2]
     if not clock:
         return day > now.date()
@@ -47,7 +53,7 @@ def _is_ahead(said: str, now: datetime) -> bool:
 
 
 def _ahead_by(day: date, clock: str, now: datetime) -> timedelta:
-    """Return how far a time of a day lies ahead. XML may write the end of a day as 24:00:00."""
+    """Return how far in the future a date and time is. XML allows 24:00:00 for the end of a day."""
     is_end = clock.startswith("24")
     at = time.fromisoformat(f"00{clock[2:]}" if is_end else clock)
     moment = datetime.combine(day, at, at.tzinfo or now.tzinfo)

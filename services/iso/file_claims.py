@@ -25,12 +25,12 @@ _CLAIM: Final = b"pain.001".ljust(16, b"\0")
 """The first half of a claim's note. The second half is `amounts_hash`."""
 _OTHER_FILE: Final = refused(
     OTHER_CONTENT,
-    "An earlier file with this MsgId counts, and may have paid this order. Do not pay it again.",
+    "MsgId was already used by another file, which may have paid this order. Do not pay it again.",
 )
 
 
 class FileClaims:
-    """Makes and checks the claims of one gateway account."""
+    """Claims the `MsgId` of pain.001 files on the ledger, and checks earlier claims."""
 
     def __init__(
         self, before: PaidBefore, refusals: Refusals, database: Database, vault: Vault
@@ -40,7 +40,7 @@ class FileClaims:
         self._database = database
         self._vault = vault
         self._turn = asyncio.Lock()
-        """A large file is paid in concurrent batches, and only one of them submits its claim."""
+        """Ensures that only one of a large file's concurrent batches submits the claim."""
 
     async def reused(self, summaries: Sequence[Message]) -> Message | None:
         """Return the first summary whose `MsgId` another file is known to have claimed.
@@ -59,7 +59,9 @@ class FileClaims:
         return None
 
     async def claim(self, payments: Sequence[tuple[store.Row, Message]]) -> dict[int, Verdict]:
-        """Claim the files of orders without a UETR. Returns by row why an order must not pay."""
+        """Claim the files of orders without a UETR, and return by row why an order must not be
+        paid.
+        """
         files = {
             row.number: file_key_of(message)
             for row, message in payments
@@ -74,7 +76,9 @@ class FileClaims:
         return {number: why for number, key in files.items() if (why := verdicts.get(key))}
 
     async def _notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
-        """Return the notes of stored files. Earlier releases stored files under other keys."""
+        """Return the claim notes of stored files. Earlier releases stored files under other
+        keys.
+        """
         rows = await self._database.read(store.found, keys)
         pairs = [(row.people, row.sealed) for row in rows.values()]
         summaries = await asyncio.to_thread(unsealed, self._vault, pairs)
@@ -86,7 +90,9 @@ def _note(summary: Message) -> bytes:
 
 
 def _verdict(claim: Earlier, note: bytes) -> Verdict | None:
-    """Return None if the claim has this note, PDNG if that is unknown, and else the refusal."""
+    """Return None if the claim has this note, PDNG if the claim is unknown, otherwise a
+    rejection.
+    """
     if claim.is_unknown:
         return claim.verdict
     return None if claim.note == note else _OTHER_FILE

@@ -1,4 +1,6 @@
-"""Hands a file to the hub that runs beside this shell, and reads its answer. Nobody else is spoken to: the hub's own certificate is expected."""
+"""HTTP client that submits a file to the local gateway. It trusts only the gateway's
+certificate.
+"""
 
 import http.client
 import re
@@ -15,36 +17,43 @@ from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 MARGIN_S: Final = 30
-"""Beyond the time for which the hub waits itself."""
+"""Added to the gateway's own response timeout to give the client's timeout."""
 _STATUS: Final = re.compile("<TxSts>([A-Z]{4})</TxSts>")
 
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """What the hub has answered."""
+    """The gateway's response to a submitted file."""
 
     text: str
     taken: bool
-    """False: nothing of the file counts."""
+    """False if the whole file was rejected."""
 
     @property
     def statuses(self) -> set[str]:
-        """Of all payments in the answer."""
+        """The status codes of all payments in the response."""
         return set(_STATUS.findall(self.text))
 
 
 def send(config: IsoConfig, file: Path) -> Said:
-    """`OperationalError` if the hub does not answer, or the file belongs into its folder."""
+    """Submit a file to the gateway and return its response.
+
+    Raises:
+        OperationalError: The gateway does not respond, or the file must go through its `in` folder.
+    """
     if not config.listen:
-        raise OperationalError(f"the hub listens nowhere: put the file into {config.folder / 'in'}")
+        raise OperationalError(
+            f"the gateway has no `listen` address; put the file in {config.folder / 'in'} instead"
+        )
     content = file.read_bytes()
     if len(content) > BODY_BYTES_MAX:
         raise OperationalError(
-            f"{file} is larger than {BODY_BYTES_MAX >> 20} MB: put it into {config.folder / 'in'}"
+            f"{file} is larger than {BODY_BYTES_MAX >> 20} MB; put it in "
+            f"{config.folder / 'in'} instead"
         )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the certificate itself is known
+    context.check_hostname = False  # the certificate is pinned
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_verify_locations(load_books(config.books).tls_certificate)
     host, _, port = config.listen.rpartition(":")
@@ -64,10 +73,11 @@ def send(config: IsoConfig, file: Path) -> Said:
         raise OperationalError(str(error)) from None
     except (OSError, http.client.HTTPException) as error:
         raise OperationalError(
-            f"the hub at {config.listen} does not answer ({error}): send the same file again, it is paid once"
+            f"no response from the gateway at {config.listen} ({error}); it is safe to resend "
+            "the file, which is paid at most once"
         ) from None
     finally:
         connection.close()
     if answer.status not in (200, 422):
-        raise OperationalError(f"the hub answered {answer.status}: {text[:500]}")
+        raise OperationalError(f"the gateway returned HTTP {answer.status}: {text[:500]}")
     return Said(text, answer.status == 200)

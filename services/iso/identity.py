@@ -27,9 +27,9 @@ async def identify(
 ) -> Identity:
     """Return the identity of the gateway that signs with this wallet's key.
 
-    The ledger decides. If it is unreachable or does not list the key, the gateway still starts
-    where the genesis document or the store (`stored`) identifies it, because it can accept
-    messages meanwhile. `credential_error` then reports a key that cannot sign.
+    The ledger is authoritative. If it is unreachable or does not list the key, the gateway falls
+    back to the genesis document or the store (`stored`), so that it can start and accept messages
+    in the meantime. `credential_error` then reports a key that cannot sign.
 
     Raises:
         OperationalError: No source identifies the gateway.
@@ -37,13 +37,13 @@ async def identify(
     key = present(wallet.signer, "the gateway's wallet has no key").key
     banks = sorted(wallet.network.genesis.participants, key=lambda bank: key not in bank.keys)
     roots = {wallet.terms.root_account(bank.id): bank for bank in banks}
-    why = "its key is not a current key of an account that the token may read"
+    why = "the key is not a current key of any account that the token may read"
     try:
         async with asyncio.timeout(LOOKUP_S):
             if found := await _holder(wallet, key, [configured] if configured else roots):
                 return found
     except (WalletError, TimeoutError) as error:
-        why = f"the ledger cannot be asked whose key it is ({str(error) or 'timed out'})"
+        why = f"cannot look up the key's account on the ledger ({str(error) or 'timed out'})"
         if stored is not None and configured is None and key not in banks[0].keys:
             return stored
     if stored is not None and configured == stored.account:
@@ -68,7 +68,7 @@ async def _holder(wallet: Wallet, key: bytes, accounts: Iterable[AccountId]) -> 
 
 
 async def credential_error(wallet: Wallet) -> str | None:
-    """Return why the token or key cannot pay: empty if both can, None if no node responds."""
+    """Return why the token or key is unusable, "" if both work, or None if no node responds."""
     key = present(wallet.signer, "the gateway's wallet has no key").key
     with suppress(TimeoutError):
         try:
@@ -76,7 +76,10 @@ async def credential_error(wallet: Wallet) -> str | None:
                 found = await wallet.balance()
         except WalletError as error:
             if _is_invalid_token(error):
-                return f"the nodes refuse the token ({error.sentence}): renew the file `token`"
+                return (
+                    f"the nodes rejected the token ({error.sentence}); renew the token in the "
+                    "`token` file"
+                )
             return None
         if key in found.keys:
             return ""

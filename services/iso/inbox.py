@@ -29,11 +29,11 @@ from tallystick.services.iso.responses import Answers
 LOOK_S: Final = 0.5
 """Interval between two scans of the folder."""
 WRITER_WAIT_S: Final = 60.0
-"""How long an unchanged file is left to a writer that keeps it open. Some senders never close."""
+"""How long to wait for a writer to close an unchanged file. Some senders never close it."""
 TRUNCATED_WAIT_S: Final = 30.0
-"""How long malformed XML may be a paused upload, where writers cannot be detected."""
+"""How long malformed XML is treated as a paused upload, if writers cannot be detected."""
 RETAIN_S: Final = 3_600.0
-"""How long a file that was read is watched for more data, where writers cannot be detected."""
+"""How long a processed file is watched for more data, if writers cannot be detected."""
 PIECE_BYTES: Final = 256 * 1024
 NAME_BYTES_MAX: Final = 180
 """Length of the original name within a renamed file's name, which is limited to 255 bytes."""
@@ -57,7 +57,7 @@ class _Changed(Exception):
 
 
 class Inbox:
-    """The `in` folder of one gateway."""
+    """Watches the gateway's `in` folder and passes new files to the intake."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Inbox:
         call: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`call` is called when there are new messages."""
+        """Create the folder if needed. `call` is invoked whenever new messages have been stored."""
         self._folder = folder
         self._intake = intake
         self._answers = answers
@@ -83,11 +83,11 @@ class Inbox:
         self._failed: set[Path] = set()
         """Unchanged files that caused an internal error. A restart retries them."""
         self.trouble = ""
-        """Why a file is not taken now."""
+        """Why a file currently cannot be processed, or empty if there is no problem."""
         folder.mkdir(parents=True, exist_ok=True)
 
     async def run(self) -> None:
-        """Take files until it is cancelled."""
+        """Poll the folder until cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(LOOK_S)
@@ -99,24 +99,25 @@ class Inbox:
             for file in await asyncio.to_thread(self._ready):
                 try:
                     await self._process(file)
-                except OSError as error:  # its text would name the file, and that may name somebody
-                    troubles.append(f"a file stays in {self._folder}: {error.strerror}")
+                # the full error text has the file name, which may be personal data
+                except OSError as error:
+                    troubles.append(f"cannot process a file in {self._folder}: {error.strerror}")
                 except OperationalError:
                     raise
                 except Exception:
-                    log.exception("a file cannot be worked on")
+                    log.exception("failed to process a file")
                     self._failed.add(file)
         except (OSError, OperationalError) as error:
             troubles.append(str(error))
         if self._failed:
-            troubles.append(f"a file stays in {self._folder}: the log has the cause")
+            troubles.append(f"cannot process a file in {self._folder}; see the log for the cause")
         trouble = troubles[0] if troubles else ""
         if trouble and trouble != self.trouble:
-            log.warning("cannot take files now", why=trouble)
+            log.warning("cannot process incoming files", why=trouble)
         self.trouble = trouble
 
     def _ready(self) -> list[Path]:
-        """Scan the folder, and return the files that need work and are unchanged since last time."""
+        """Scan the folder, and return the files that need processing and have stopped changing."""
         self._folder.mkdir(parents=True, exist_ok=True)
         now = {each: stamp for each in self._folder.iterdir() if (stamp := _stamp(each))}
         unchanged = {each for each, stamp in now.items() if self._seen.get(each) == stamp}
@@ -163,11 +164,11 @@ class Inbox:
             return await self._reject(file, stamp, taken.bad)
         self._call()
         await self._answers.repeat(taken.repeated)
-        log.info("a file is taken", messages=taken.new, repeated=len(taken.repeated))
+        log.info("file accepted", messages=taken.new, repeated=len(taken.repeated))
         return True
 
     async def _reject(self, file: Path, stamp: Stamp, bad: Bad) -> bool:
-        """Answer with admi.002. Return False, without an answer, if the upload may be unfinished."""
+        """Reject a file with an admi.002, or return False if its upload may be unfinished."""
         if _stamp(file) != stamp:
             return False
         is_malformed = bad.message is None and not bad.reference
@@ -179,10 +180,12 @@ class Inbox:
             self._truncated.add(file)
             return False
         if _read_stamp(file) is not None:
-            earlier = "The file changed after it was read; answers to its earlier content stand."
+            earlier = (
+                "The file changed after it was read. Responses to its earlier content remain valid."
+            )
             bad = replace(bad, sentence=f"{earlier} {bad.sentence}")
         await self._answers.refuse_file(bad, _original_name(file))
-        log.warning("a file is refused: the admi.002 in `out` names it")
+        log.warning("file rejected; see the admi.002 in `out` for its name")
         return True
 
 

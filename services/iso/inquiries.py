@@ -1,9 +1,9 @@
-"""Answers messages that do not pay: what became of a payment (pacs.028), whether it can be taken back (camt.056), and reports (camt.060).
+"""Answers status requests (pacs.028), recalls (camt.056) and report requests (camt.060).
 
-The ledger is asked about every payment that has no final answer in the store. A payment that is not
-on the ledger, or is held, is cancelled there (`refusal_markers`). One that has settled is another bank's money: its hub is told, and the recall is answered
-for good when the money comes back or that bank declines (`recall_responses`).
- Whatever lies between waits for the payment's own end.
+Every payment without a final response in the store is looked up on the ledger. A recalled payment
+that is held or not yet on the ledger is cancelled there (`refusal_markers`). If it has settled, the
+recall is forwarded to the payee's bank, and is answered finally when the funds are returned or that
+bank declines (`recall_responses`). In any other state, the recall waits for the payment's outcome.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
 NEVER_CAME: Final = (
-    "No payment with this UETR has come. Send it, or send it again: it is paid once."
+    "No payment with this UETR has been received. It is safe to resend it: it is paid at most once."
 )
 COVERED: Final = "AG03"
 """The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
@@ -58,28 +58,28 @@ _STATUS_REQUEST: Final = (
 )
 _NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
 DECIDED: Final = ("CNCL", "RJCR")
-NO_REPORT: Final = "There is no report: the account has never held a currency."
+NO_REPORT: Final = "No report is available: the account has never held a currency."
 
 log = structlog.get_logger("iso")
 
 
 class Telling(Protocol):
-    """Passes messages about settled payments on to other banks: see `passing.handing.Passing`."""
+    """Forwards messages about settled payments to other banks. See `Passing.tell`."""
 
     async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]: ...
 
 
 class Found(NamedTuple):
-    """A payment that the store or the ledger knows."""
+    """A payment that was found in the store or on the ledger."""
 
     key: bytes
-    """Its id on the ledger."""
+    """The payment's id on the ledger."""
     verdict: Verdict
     row: store.Row | None
 
 
 class Resolution(NamedTuple):
-    """How a payment's recall stands."""
+    """The current status of a payment's recall."""
 
     status: str
     reason: str | None = None
@@ -88,19 +88,19 @@ class Resolution(NamedTuple):
 
 @dataclass(slots=True)
 class Answered:
-    """What can be said now."""
+    """The results of processing a batch of inquiries."""
 
     final: list[Reply] = field(default_factory=list)
     interim: list[Reply] = field(default_factory=list)
     silent: list[int] = field(default_factory=list)
-    """Numbers of messages that end without an answer of their own."""
+    """Row numbers of messages that are complete and need no response."""
     later: list[int] = field(default_factory=list)
-    """Numbers of messages that have to wait for the books."""
+    """Row numbers of messages to retry later, for example when the books service has caught up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """Implements `working.Asked`."""
+    """Answers status requests, recalls and report requests. Implements `Asked`."""
 
     vault: Vault
     answers: Answers
@@ -110,16 +110,18 @@ class Asking:
     telling: Telling | None
     by: Writer
     account: bytes
-    """Ours, which payments leave."""
+    """The ledger account that the gateway pays from."""
 
     async def answer(self, asked: Sequence[tuple[store.Row, Message]]) -> Answered:
-        """See `working.Asked`."""
+        """Process a batch of non-payment messages and return the responses that are available
+        now.
+        """
         answered = Answered()
         for row, message in asked:
             try:
                 await self._answer(row, message, answered)
             except Refused as why:
-                log.warning("a question waits for the books", why=why.detail)
+                log.warning("inquiry postponed until the books service is ready", why=why.detail)
                 answered.later.append(row.number)
         return answered
 
@@ -136,7 +138,7 @@ class Asking:
                 await self._pass_on(row, message, resolution, answered)
             case ReportRequest():
                 answered.final += await self._reports(row, message)
-            case _:  # a status is an answer itself
+            case _:  # a status report needs no response
                 answered.silent.append(row.number)
 
     async def _pass_on(
@@ -146,14 +148,14 @@ class Asking:
         reporter, error = self.reporter, None
         sent = await reporter.books.ask(notices_for, reporter.bank, row.key, message, resolution)
         if self.telling is None:
-            error = "This gateway passes no messages to other banks (hand_over is false)."
+            error = "This gateway does not forward messages to other banks (hand_over is false)."
         elif isinstance(sent, str):
             error = sent
         elif failed := list(filter(None, await self.telling.tell(*sent))):
             if not all(each.is_final for each in failed):
                 answered.later.append(row.number)
                 return
-            error = f"The payer's bank does not accept the camt.029: {failed[0].sentence}"
+            error = f"The payer's bank rejected the camt.029: {failed[0].sentence}"
         if error is None:
             answered.silent.append(row.number)
             return
@@ -164,7 +166,7 @@ class Asking:
         answered.final.append(Reply(row, REJECTED, number, content))
 
     async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
-        """Return the reports that are asked for, or an admi.002 if there is none."""
+        """Return the requested reports, or an admi.002 if there are none."""
         files = [file async for file in reports_asked(self.reporter, message, _came(row))]
         replies = [
             Reply(row, "RPRT", answer_number(row.key, str(place)), file.content)
@@ -181,7 +183,7 @@ class Asking:
     async def _statuses(
         self, row: store.Row, message: Message, request: StatusRequest
     ) -> list[Reply]:
-        """For each payment that is asked about the status that it has now."""
+        """Return a pacs.002 with the current status of each payment in the request."""
         replies = []
         for place, asked in enumerate(request.payments, 1):
             found = await self._payment(asked.original)
@@ -194,7 +196,9 @@ class Asking:
         return replies
 
     async def _resolutions(self, row: store.Row, message: Message, recall: Recall) -> list[Reply]:
-        """Return how the recall of each payment stands. None of the replies is final before all are."""
+        """Return a camt.029 for each recalled payment. The replies are final only once all are
+        decided.
+        """
         found = [await self._resolution(row, message, each) for each in recall.payments]
         decided = all(each.status in DECIDED for each in found)
         replies = []
@@ -210,26 +214,28 @@ class Asking:
         original = recalled.original
         found = await self._payment(original)
         if found is None:
-            return Resolution("RJCR", "NOOR", "No payment with this UETR has come.")
+            return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
         uetr = original.ids.uetr or ""
         key, said = await self._cancelled(found, uetr)
         if not said.is_final:
-            return Resolution("PDCR", None, "It is not known yet whether the payment settles.")
+            return Resolution("PDCR", None, "The outcome of the payment is not known yet.")
         if said.reason == OTHER_CONTENT:
-            return Resolution("RJCR", "NARR", "Another payment was made under this UETR.")
+            return Resolution("RJCR", "NARR", "This UETR was used for a different payment.")
         if said.status == REJECTED:
-            return Resolution("CNCL", None, "The payment was not made: no money has moved.")
+            return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
         return await self._asked_back(row, message, key, recalled)
 
     async def _cancelled(self, found: Found, uetr: str) -> tuple[bytes, Verdict]:
-        """Cancel a payment on the ledger if that is still possible. Returns its id and status."""
+        """Cancel a payment on the ledger if that is still possible, and return its id and
+        status.
+        """
         key, said, row = found
         if said.status == SETTLED or said.reason == OTHER_CONTENT:
             return key, said
         if said.reason == COVERED:  # the cover moves the money, and may still arrive
             key = payment_id("pacs.009", uetr)
         earlier = await self.ledger.refusals.cancel(key)
-        if row is not None:  # the payment's own answer follows at once
+        if row is not None:  # have the worker answer the payment itself immediately
             database = self.reporter.books.database
             await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
             if row.key == key and not said.is_final:  # it may have settled under a former id
@@ -239,7 +245,9 @@ class Asking:
     async def _asked_back(
         self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment
     ) -> Resolution:
-        """Ask the payee's bank for money that has settled, and look whether it came back from there."""
+        """Ask the payee's bank to return a settled payment, unless it has already returned or
+        declined.
+        """
         books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
         paid = await books.ask(settled, [key], self.account)
         bank = paid[0].payee_bank if paid else None
@@ -247,11 +255,13 @@ class Asking:
             if (each.payer_bank, each.payee, each.asset) == (bank, self.account, paid[0].asset):
                 exponent = self.ledger.wallet.terms.decimals(each.asset)
                 back, of = (format_amount(x.amount_minor, exponent) for x in (each, paid[0]))
-                return Resolution("CNCL", None, f"{back} of {of} {each.asset} came back.")
+                return Resolution("CNCL", None, f"{back} of {of} {each.asset} was returned.")
         if bank == self.reporter.bank:
-            return Resolution("RJCR", "NARR", "The payee has his account at this bank: ask him.")
+            return Resolution(
+                "RJCR", "NARR", "The payee's account is at this bank. Contact the payee directly."
+            )
         if self.telling is None:
-            text = "This hub passes nothing on to other banks: ask the payee's bank."
+            text = "This gateway does not forward recalls. Contact the payee's bank directly."
             return Resolution("RJCR", "NARR", text)
         if bank is not None:
             refusal = await refusal_of(books.database, self.vault, bank, key, recalled, row.came_ms)
@@ -259,14 +269,16 @@ class Asking:
                 return Resolution(DECLINED, refusal.code or "NARR", refusal_text(refusal))
             (why,) = await self.telling.tell(bank, [Told(row.key, key, message)])
             if why is not None and why.is_final:
-                text = f"The payee's bank does not take the recall: {why.sentence}"
+                text = f"The payee's bank rejected the recall: {why.sentence}"
                 return Resolution("RJCR", "NARR", text)
         return Resolution(
-            "PDCR", None, "The payment has settled. The payee's bank is asked for it."
+            "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
         )
 
     async def status_from_ledger(self, uetr: str) -> bytes | None:
-        """Return a pacs.002 for a valid UETR that the store may lack; None if it is unused."""
+        """Return a pacs.002 for a valid UETR, even if the store lacks it, or None if it is
+        unused.
+        """
         now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
         (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
         if not isinstance(message.content, StatusRequest):
@@ -279,10 +291,11 @@ class Asking:
         return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
 
     async def _payment(self, original: Original) -> Found | None:
-        """Return the payment that is meant, with its current status.
+        """Return the payment that `original` refers to, with its current status.
 
-        A customers' payment, its cover and its return share a UETR. The message's name says which is meant. Without it, and where a cover
-        settles the one that is named, one that was not rejected comes first.
+        A customer payment, its cover and its return share a UETR, so the original message name
+        selects one. If there is no name, or the named payment is settled by a cover, a payment that
+        was not rejected is preferred.
         """
         uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
         found = await self._payments(payment_ids(uetr))
@@ -293,7 +306,7 @@ class Asking:
         return next(iter(named or others), None)
 
     async def _payments(self, keys: Sequence[bytes]) -> list[Found]:
-        """Return the payments under these ids. The store counts only where it has a final answer."""
+        """Return the payments with these ids. The store is trusted only for final responses."""
         rows = await self.reporter.books.database.read(store.found, keys)
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
         answers = await self.answers.of([row.number for row in rows.values()])
@@ -317,7 +330,7 @@ class Asking:
 
 
 def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
-    """Return what the answer to a payment says; PDNG if there is none."""
+    """Return the status in a payment's stored responses, or PDNG if there is none."""
     for _, content in answers:
         if (said := status_in(content)) is not None:
             return Verdict(*said)
@@ -325,5 +338,7 @@ def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
 
 
 def _came(row: store.Row) -> datetime:
-    """So that an answer that has to be made again is the same."""
+    """Return when the message was received. Responses use this time so that they are
+    reproducible.
+    """
     return datetime.fromtimestamp(row.came_ms / 1_000, UTC)

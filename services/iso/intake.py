@@ -1,7 +1,8 @@
-"""Takes files of messages: reads each as a stream, checks all of it, and keeps its messages before any of them counts.
+"""Streams a file of messages into the store, and releases them only if the whole file is valid.
 
-A file that is bad anywhere, or holds a payment for later, pays nothing. What came before is recognised: the same message gets its first answer again, and another one under the same
-UETR is refused by itself. Decided here: which messages are new. Not here: what is done about them (`worker`).
+Nothing is paid from a file that contains an error or a future-dated payment. Duplicates are
+detected here: a repeated message gets its original response again, and a different message with the
+same UETR is rejected individually. `worker` processes the released messages.
 """
 
 import asyncio
@@ -32,9 +33,9 @@ from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
 TOGETHER: Final = 500
-"""Messages that are kept in one transaction."""
+"""Number of messages stored per database transaction."""
 REPEATED_MAX: Final = 100_000
-"""Messages of one file that came before."""
+"""Maximum number of duplicate messages that are recorded for one file."""
 NOT_TAKEN: Final = "NOT_TAKEN"
 """The reason that an admi.002 gives for an invalid file."""
 INVALID_FILE: Final = "FF01"
@@ -43,30 +44,30 @@ INVALID_FILE: Final = "FF01"
 
 @dataclass(frozen=True, slots=True)
 class Bad:
-    """Why nothing of a file is taken."""
+    """The reason why a whole file was rejected."""
 
     reference: str
-    """What the message at fault is called; empty if that cannot be read."""
+    """The id of the invalid message, or empty if it cannot be read."""
     sentence: str
     place: str | None = None
-    """The element at fault."""
+    """The path of the invalid element."""
     message: Message | None = None
     reason: str = NOT_TAKEN
-    """The code that the answer gives."""
+    """The reason code for the response."""
 
 
 @dataclass(slots=True)
 class Taken:
-    """What became of a file."""
+    """The result of reading one file."""
 
     file: int
-    """Its number in the store."""
+    """The file's number in the store."""
     new: int = 0
-    """How many messages are worked on now."""
+    """The number of new messages that were released for processing."""
     numbers: list[int] = field(default_factory=list)
-    """Those of a request's new messages."""
+    """Row numbers of the new messages. Set only for an HTTP request."""
     repeated: list[int] = field(default_factory=list)
-    """Numbers of messages that came before, and said the same."""
+    """Row numbers of earlier messages that this file repeats with the same content."""
     bad: Bad | None = None
 
 
@@ -77,7 +78,9 @@ class _BadFile(Exception):
 
 
 class Intake:
-    """Takes one file at a time: two that hold the same message would not know of each other."""
+    """Validates and stores incoming files, one at a time so that duplicates across files are
+    detected.
+    """
 
     def __init__(
         self,
@@ -100,15 +103,20 @@ class Intake:
         self._zone = zone
         self._turn = asyncio.Lock()
         self._unfinished: int | None = None
-        """A file that is neither released nor dropped, because the store failed. Its messages would pass for known ones."""
+        """A file that was neither released nor deleted because the store failed. It must be deleted
+        before the next file, or its messages would be mistaken for duplicates.
+        """
 
     async def begin(self) -> None:
-        """Forget what an earlier process had not read to its end."""
+        """Delete the messages of files that a previous process did not finish reading."""
         await self._database.keep(store.drop_unreleased)
 
     async def take(self, pieces: Iterable[bytes], is_request: bool = False) -> Taken:
-        """Keep the messages of a file, which comes in pieces of any size. If it is bad, `Taken.bad` says why, and nothing of it is kept.
-        `is_request`: somebody waits for the answers, so the result names its messages."""
+        """Validate and store the messages of a file, which is given in chunks of any size.
+
+        If the file is invalid, nothing is stored and `Taken.bad` gives the reason. Set `is_request`
+        if the caller waits for the responses and needs the messages' row numbers.
+        """
         async with self._turn:
             if self._unfinished is not None:
                 await self._database.keep(store.drop, self._unfinished)
@@ -150,8 +158,11 @@ class Intake:
             await self._database.write(store.add, taken.file, new, self._now_ms())
 
     async def _known(self, keys: Iterable[bytes]) -> Known:
-        """Return the earlier messages under these keys. Those that open no more are deleted: the store or its keys were put back from a backup,
-        and the ledger has to tell whether they were paid."""
+        """Return the stored messages with these keys.
+
+        Messages that can no longer be decrypted are deleted. This happens after the store or its
+        keys are restored from a backup, and the ledger then determines whether they were paid.
+        """
         rows = list((await self._database.read(store.found, keys)).values())
         if not rows:
             return {}
@@ -165,7 +176,7 @@ class Intake:
 def _sorted(
     new: Sequence[New], messages: Sequence[Message], known: Known, taken: Taken
 ) -> list[New]:
-    """The messages that are not known yet. One with other content than an earlier one under its key gets a key of its own."""
+    """Filter out duplicates. A message that reuses a key with different content gets a new key."""
     hashes = {key: said_in(message) for key, (_, message) in known.items()}
     left: dict[bytes, New] = {}
     for each, message in zip(new, messages, strict=True):
@@ -189,18 +200,21 @@ def _reused_id(summary: Message) -> _BadFile:
 
 
 def _counts(row: store.Row, taken: Taken) -> bool:
-    """Whether an earlier message has been released: what came twice in one file has one answer anyway."""
+    """Return whether to record a stored message as a duplicate.
+
+    Only released messages are recorded, since a message repeated within one file has one response.
+    """
     return row.state is not State.CHECKED and len(taken.repeated) < REPEATED_MAX
 
 
 def _next(messages: Iterator[Message], now: datetime) -> list[Message]:
-    """The next messages of a file. `_BadFile` for the first that is not taken."""
+    """Return the next batch of a file's messages, raising `_BadFile` at the first invalid one."""
     some = list(islice(messages, TOGETHER))
     for message in some:
         if message.faults:
             fault = message.faults[0]
             more = len(message.faults) - 1 + message.faults_more
-            sentence = str(fault) + (f" There are {more} more faults." if more else "")
+            sentence = str(fault) + (f" Further errors: {more}." if more else "")
             raise _BadFile(Bad(message.reference or "", sentence, fault.element, message))
         if early := too_early(message, now):
             reference = message.reference or ""

@@ -1,7 +1,8 @@
-"""Names messages: the same message always has the same key, wherever and however often it comes in.
+"""Derives the key of a message, which is the same however and however often the message arrives.
 
-A payment's key is its id on the ledger. It follows from its UETR, as in `tallystick pay`: so a payment that somebody makes by hand under the same
-UETR is the same payment. Bank transfers and returns share the UETR of the customers' payment that they belong to, so their kind is in the id.
+A payment's key is its id on the ledger. It is derived from the UETR as in `tallystick pay`, so a
+manual payment with the same UETR counts as the same payment. Bank transfers and returns share the
+UETR of their customer payment, so their ids also include the message type.
 """
 
 import re
@@ -31,7 +32,7 @@ PAYING: Final = {
     "pain.001.001.03": Initiation,
     "pain.001.001.09": Initiation,
 }
-"""The messages that move money, and their values. Of a pain.001 each order does."""
+"""The message types that move money, and their content classes. In a pain.001, each order does."""
 
 _MESSAGE: Final = Tag(b"tallystick/iso/message")
 _ANSWER: Final = Tag(b"tallystick/iso/answer")
@@ -42,12 +43,16 @@ _ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
 
 
 def pays(message: Message) -> bool:
-    """Whether a message of the store is one payment. A pain.001 as a whole is none: its orders are."""
+    """Return whether a stored message is a single payment. A pain.001 is not, but its orders
+    are.
+    """
     return message.name in PAYING and bool(message.canonical)
 
 
 def key_of(message: Message) -> bytes:
-    """32 bytes: for a payment its id on the ledger, for every other message a hash of its sender and its id."""
+    """Return a message's 32-byte key: a payment's ledger id, or else a hash of sender and message
+    id.
+    """
     uetr = uetr_in(message)
     if uetr is not None:
         return payment_id(message.name, uetr)
@@ -60,7 +65,7 @@ def file_key_of(message: Message, order: int = 0) -> bytes:
     """Return the key of the pain.001 that a message belongs to, or of an order in it."""
     content = message.content
     if not isinstance(content, Initiation):
-        broken("only a pain.001 has a file key", name=message.name)
+        broken("tried to get the file key of a message that is not a pain.001", name=message.name)
     return _key("pain.001", debited_account(content) or "", content.message_id, order)
 
 
@@ -97,13 +102,16 @@ def keys_of(message: Message) -> tuple[bytes, ...]:
 
 def _key(name: str, sender: str, message_id: str, order: int) -> bytes:
     key = _MESSAGE.hash(repr((name, sender, message_id, order)).encode())
-    # An order without a UETR travels under one that is made here, and a return or a recall names that one.
+    # An order without a UETR is sent with a derived one, which returns and recalls then refer to.
     return payment_id(name, uetr_for(key)) if order else key
 
 
 def said_in(message: Message) -> bytes:
-    """Return a hash that is equal for a message and its repetition. A payment is the same under another message id and time of creation: many
-    systems write these anew with each attempt, and would pay again if they heard RJCT."""
+    """Return a content hash that is equal for a message and its retransmission.
+
+    A payment's message id and creation time are ignored. Many systems regenerate them for each
+    attempt, and would pay again if they received RJCT.
+    """
     if not pays(message):
         return message.content_hash
     stamp = _ORDER_HEADER if message.order else _STAMP
@@ -111,7 +119,7 @@ def said_in(message: Message) -> bytes:
 
 
 def payment_id(name: str, uetr: str) -> bytes:
-    """The id on the ledger of a payment of this kind."""
+    """Return the ledger id of the payment with this message type and UETR."""
     plain = id_from_uetr(uetr)
     if name[:8] in ("pacs.008", "pain.001"):
         return plain
@@ -119,12 +127,14 @@ def payment_id(name: str, uetr: str) -> bytes:
 
 
 def payment_ids(uetr: str) -> list[bytes]:
-    """The ids of all payments that a UETR can stand for."""
+    """Return the ledger ids that a UETR can have: as a customer payment, bank transfer or
+    return.
+    """
     return list(dict.fromkeys(payment_id(name, uetr) for name in PAYING))
 
 
 def uetr_in(message: Message) -> str | None:
-    """The UETR of the payment that a message orders; None if it orders none, or names none."""
+    """Return the UETR of the payment that a message instructs, or None if there is none."""
     match message.content:
         case CustomerTransfer(ids=ids) | BankTransfer(ids=ids):
             return ids.uetr
@@ -136,26 +146,28 @@ def uetr_in(message: Message) -> str | None:
 
 
 def uetr_for(key: bytes) -> str:
-    """A UETR for a payment that has none, the same each time."""
+    """Derive a deterministic UETR from the key of a payment that has none."""
     bare = UUID(bytes=key[16:32])
     return str(UUID(int=bare.int, version=4))
 
 
 def key_of_other_content(key: bytes, message: Message) -> bytes:
-    """The key of a message that says something else under the key of an earlier one."""
+    """Return a separate key for a message that reuses an earlier one's key with different
+    content.
+    """
     return _OTHER.hash(key + said_in(message))
 
 
 def answer_number(key: bytes, which: str) -> str:
-    """An answer's own id, 32 characters: the same if the answer has to be made again."""
+    """Return the 32-character message id of a response. A regenerated response gets the same id."""
     return _ANSWER.hash(key + which.encode()).hex()[:32]
 
 
 def _sender(message: Message) -> tuple[str, str]:
-    """Who sends a message, and what he calls it."""
+    """Return a message's sender and its message id."""
     content = message.content
     if content is None:
-        broken("a message with faults has no key", name=message.name)
+        broken("tried to get the key of an invalid message", name=message.name)
     by = None if message.header is None else message.header.sender
     match content:
         case Initiation(initiator=initiator):

@@ -1,4 +1,4 @@
-"""What a bank's own store knows of payments and accounts: the messages that its hub took, gave away or got, and its directory of payees."""
+"""Looks up stored payment messages and account numbers in the bank's store, for use in reports."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -28,27 +28,33 @@ from tallystick.services.personal_data.vault import Vault
 
 @dataclass(frozen=True, slots=True)
 class StoredMessages:
-    """Implements `entries.Known`. What is about somebody who was erased is not known any more."""
+    """Implements `Known` with the gateway's messages and the payee directory. Erased data is
+    omitted.
+    """
 
     vault: Vault
     bank: int
-    """Our number on the ledger."""
+    """This bank's participant id."""
     paying: bytes
-    """The account that our hub pays from."""
+    """The account that the gateway pays from."""
     bic: str = ""
-    """By which our accounts' numbers are known; empty: accounts are looked up by IBAN alone."""
+    """The bank's BIC, used to look up account numbers. If empty, accounts are found by IBAN
+    only.
+    """
 
     def messages(
         self, connection: Connection, payments: Collection[Paid]
     ) -> Mapping[Paid, tuple[Message, int]]:
-        """See `entries.Known`."""
+        """Return the stored message of each payment, whether from this bank or from another
+        bank.
+        """
         taken = self._taken(connection, payments)
         return taken | self._shared(connection, [each for each in payments if each not in taken])
 
     def _taken(
         self, connection: Connection, payments: Collection[Paid]
     ) -> dict[Paid, tuple[Message, int]]:
-        """What our hub was handed by its bank, and has paid."""
+        """Return the messages that this bank submitted to its gateway for these payments."""
         own = {each.id: each for each in payments if each.payer == self.paying}
         rows = [row for row in taken_messages.found(connection, own).values() if row.name in PAYING]
         messages = unsealed(self.vault, [(row.people, row.sealed) for row in rows])
@@ -61,7 +67,7 @@ class StoredMessages:
     def _shared(
         self, connection: Connection, payments: Collection[Paid]
     ) -> dict[Paid, tuple[Message, int]]:
-        """What our hub gave to other banks' hubs, or got from them."""
+        """Return the messages that were exchanged with other banks' gateways for these payments."""
         keys = {key: paid for paid in payments if (key := self._key(paid)) is not None}
         rows = [
             row
@@ -76,7 +82,7 @@ class StoredMessages:
         return found
 
     def _key(self, paid: Paid) -> Key | None:
-        """Where the message of a payment lies; None if it left or reached no other bank."""
+        """Return the key of a payment's interbank message, or None if no other bank is involved."""
         if paid.payer_bank == self.bank and paid.payee_bank not in (None, self.bank):
             return Key(Side.GIVEN, paid.payee_bank or 0, paid.id)
         if paid.payee_bank == self.bank and paid.payer_bank not in (None, self.bank):
@@ -86,7 +92,9 @@ class StoredMessages:
     def accounts(
         self, connection: Connection, accounts: Collection[bytes]
     ) -> Mapping[bytes, Account]:
-        """See `entries.Known`. Where several payees with different numbers are paid at one account, it has none of them."""
+        """Return the IBAN or number of each ledger account, omitting those that have more than
+        one.
+        """
         marks = {account_mark(account): account for account in accounts}
         found = {}
         for mark, entries in find(connection, self.vault, self.bank, marks).items():
@@ -97,7 +105,7 @@ class StoredMessages:
         return found
 
     def account(self, connection: Connection, named: Account) -> bytes | None:
-        """See `entries.Known`."""
+        """Return the ledger account that the payee directory has for an IBAN or number, or None."""
         return account_for(
             connection,
             self.vault,
@@ -113,7 +121,7 @@ def _amount_of(paid: Paid) -> Amount:
 
 
 def _amount(message: Message) -> Amount | None:
-    """What a message pays. Somebody may have paid another amount by hand, under the same id."""
+    """Return a message's amount. A manual payment with the same id may have had a different one."""
     match message.content:
         case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
             return amount
@@ -123,6 +131,6 @@ def _amount(message: Message) -> Amount | None:
 
 
 def _is_of(passed: Passed, paid: Paid) -> bool:
-    """Whether a message is about this very payment, and not about another one under the same id."""
+    """Return whether an announcement matches this payment in full, not only in its id."""
     said = passed.payment, passed.payer, passed.payee, passed.asset, passed.amount_minor
     return said == (paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor)

@@ -1,4 +1,4 @@
-"""What the hub's metrics tell: how much came, how it ended, and what waits too long."""
+"""Prometheus metrics of the gateway: responses by status, rejected files and pending messages."""
 
 from collections.abc import Callable
 
@@ -10,7 +10,7 @@ from tallystick.services.iso import store
 
 
 class Watch:
-    """The metrics of one hub."""
+    """The gateway's Prometheus metrics."""
 
     def __init__(
         self, registry: CollectorRegistry, database: Database, now_ms: Callable[[], int]
@@ -19,28 +19,30 @@ class Watch:
         self._now_ms = now_ms
         self.answers = Counter(
             "tallystick_iso_answers",
-            "Answers given, by status.",
+            "Responses sent, by status.",
             ["status"],
             registry=registry,
         )
         self.refused_files = Counter(
             "tallystick_iso_refused_files",
-            "Files and requests of which nothing was taken.",
+            "Files and requests that were rejected as a whole.",
             registry=registry,
         )
         self._waiting = Gauge(
-            "tallystick_iso_waiting", "Messages without their final answer.", registry=registry
+            "tallystick_iso_waiting", "Messages that have no final response yet.", registry=registry
         )
         self._oldest_s = Gauge(
             "tallystick_iso_oldest_seconds",
-            "For how long the oldest of them has waited.",
+            "Age of the oldest message that has no final response yet.",
             registry=registry,
         )
         for status in ("ACSC", "RJCT", "PDNG"):
             self.answers.labels(status)
 
     async def look(self) -> None:
-        """Count what waits now. Without a database the last numbers stay."""
+        """Refresh the gauges of pending messages, keeping their values if the database is
+        unavailable.
+        """
         try:
             count, since_ms = await self._database.read(store.waiting)
         except OperationalError:

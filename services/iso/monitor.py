@@ -15,14 +15,16 @@ from tallystick.services.iso.worker import Working
 from tallystick.wallet.client import Wallet
 
 EVERY_S: Final = 5.0
-"""The pause between two checks. With a slow check it must stay below `ownership.LEASE_MS`."""
+"""The pause between two checks. Together with a slow check, it must stay below
+`store_ownership.LEASE_MS`.
+"""
 
 log = structlog.get_logger("iso")
 
 
 @dataclass(frozen=True, slots=True)
 class Monitor:
-    """Runs alongside the gateway's work."""
+    """Background task that renews the gateway's lease and checks its credentials."""
 
     database: Database
     wallet: Wallet
@@ -31,7 +33,7 @@ class Monitor:
     now_ms: Callable[[], int]
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Run the checks periodically until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(EVERY_S)
@@ -44,15 +46,17 @@ class Monitor:
         """
         try:
             is_ours = await self.database.write(store_ownership.renew, self.holder, self.now_ms())
-        except OperationalError:  # the work reports an unavailable store
+        except OperationalError:  # the worker reports an unavailable store
             is_ours = True
         if not is_ours:
-            raise OperationalError("another gateway has taken over the store: run only one")
+            raise OperationalError(
+                "another gateway has taken over the store; run only one gateway per store"
+            )
         error = await credential_error(self.wallet)
         if error is None or error == self.working.credential_error:
             return
         self.working.credential_error = error
         if error:
-            log.error("cannot pay", why=error)
+            log.error("cannot make payments", why=error)
         else:
             log.info("the nodes accept the token and key again")

@@ -1,8 +1,8 @@
-"""Recognises a pain.001 that was received before, as a whole and under earlier releases' keys.
+"""Detects a pain.001 that was received before, including under the keys of earlier releases.
 
-A customer's message is identified by the debited account and its `MsgId`, and each order without
-a UETR also by its position (`ids.key_of`). A message that reuses a `MsgId` with other orders, or
-with the same orders in other positions, could be paid twice, so it is refused.
+A customer's message is identified by the debited account and its `MsgId`, and each order without a
+UETR also by its position (`message_ids.key_of`). A message that reuses a `MsgId` with different or
+reordered orders could be paid twice, so it is rejected.
 """
 
 from collections import defaultdict
@@ -20,8 +20,8 @@ from tallystick.services.iso.stored_messages import New
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
-    "This MsgId was used before for this account, with other orders. The earlier file counts, and"
-    " nothing in this one is paid. Send new orders under a new MsgId."
+    "This MsgId was already used for this account, with different orders. The earlier file "
+    "remains valid, and nothing in this one is paid. Send new orders with a new MsgId."
 )
 
 _HALF_BYTES: Final = 16
@@ -31,7 +31,7 @@ Known = dict[bytes, tuple[store.Row, Message]]
 
 
 def is_summary(message: Message) -> bool:
-    """Return whether a message stands for a whole pain.001 rather than one of its orders."""
+    """Return whether a message represents a whole pain.001 rather than one of its orders."""
     return isinstance(message.content, Initiation) and not message.order
 
 
@@ -72,14 +72,14 @@ class LegacyOrders:
     """Matches the orders of one file with those that an earlier release stored."""
 
     def __init__(self, known: Callable[[Iterable[bytes]], Awaitable[Known]]) -> None:
-        """`known` returns the stored messages that have the given keys."""
+        """Set up the matching. `known` returns the stored messages that have the given keys."""
         self._known = known
         self._matched: set[bytes] = set()
         self._stored: dict[bytes, dict[str | None, set[bytes]]] = {}
         """Keys of stored orders, by the legacy key of their pain.001 and the debited account."""
 
     async def rekeyed(self, new: Sequence[New], messages: Sequence[Message]) -> list[New]:
-        """Return the rows, each order that is stored under its legacy key with that key."""
+        """Return the rows, using the legacy key for each order that is already stored under it."""
         keys = [legacy_key_of(each) if each.order else None for each in messages]
         known = await self._known(filter(None, keys)) if any(keys) else {}
         rows = list(new)

@@ -1,7 +1,8 @@
-"""Notifications in a folder, each exactly once, also if its reader takes files away and the process dies at any moment.
+"""Writes each notification to a folder exactly once, despite crashes and consumers that move files.
 
-Files are staged (`interbank.atomic_folder`), then the position is kept, then they are moved to where others look. What is staged up to the position was meant
-to appear; whatever lies behind it is made again, the same.
+Files are staged (`interbank.atomic_folder`), the position is saved, and the files are then
+published. After a crash, staged files up to that position are published, and later ones are
+regenerated with the same content.
 
 A second copy of the position is stored outside the folder after each batch is published, so that a
 consumer can empty or remove the folder. If that also deletes a half-published batch, the whole
@@ -20,13 +21,13 @@ from tallystick.services.iso.account_reports import ReportFile
 from tallystick.services.iso.interbank.atomic_folder import STAGED, Folder
 
 POSITION: Final = ".notifications"
-"""The file that holds the place of the last notification, such as `48210-17`."""
+"""The file that stores the ledger position of the last notification, such as `48210-17`."""
 
 _T = TypeVar("_T")
 
 
 class FolderOutbox:
-    """Implements `notifying.Outbox`. One process at a time may use a folder."""
+    """An `Outbox` that writes to a folder. Only one process may use a folder at a time."""
 
     def __init__(self, path: Path, opened: Callable[[Path], Folder] = Folder) -> None:
         self._path = path
@@ -36,15 +37,17 @@ class FolderOutbox:
         self._place: Place | None = None
 
     async def position(self) -> Place | None:
-        """See `notifying.Outbox`. The first call ends what an earlier process had begun."""
+        """Return the position of the last notification. The first call also recovers from a
+        crash.
+        """
         if self._folder is None:
             self._folder = await self._told(self._begin)
         return self._place
 
     async def put(self, files: Sequence[ReportFile], until: Place) -> None:
-        """See `notifying.Outbox`."""
+        """Publish notifications exactly once, and advance the saved position to `until`."""
         await self.position()
-        folder, self._folder = self._folder, None  # after a failure, the next call begins anew
+        folder, self._folder = self._folder, None  # after a failure, the next call runs recovery
         if folder is not None:
             await self._told(lambda: self._put(folder, files, until))
             self._folder = folder
@@ -65,7 +68,9 @@ class FolderOutbox:
         write_output(self._published, f"{until}\n".encode())
 
     def _begin(self) -> Folder:
-        """Read the position, move what was staged up to there, and delete the rest."""
+        """Read the position, publish the files staged up to it, and delete the other staged
+        files.
+        """
         self._place = self._resume_position()
         folder = self._opened(self._path)
         if self._place is not None:
@@ -74,7 +79,7 @@ class FolderOutbox:
             if meant:
                 folder.publish(sorted(meant, key=_place_of))
             write_output(self._published, f"{self._place}\n".encode())
-        folder.discard_all_but(())  # they name people, who may be erased before they are made again
+        folder.discard_all_but(())  # they contain personal data that may be erased in the meantime
         return folder
 
     def _resume_position(self) -> Place | None:
@@ -91,7 +96,7 @@ class FolderOutbox:
 
 
 def _place_of(name: str) -> Place:
-    """The place in a notification's name."""
+    """Parse the ledger position from a notification's file name."""
     _, height, index, _ = name.split("-")
     return Place(int(height), int(index))
 
@@ -101,5 +106,6 @@ def _place_in(file: Path) -> Place:
         return place_from(file.read_text("ascii").strip())
     except (Refused, ValueError):
         raise OperationalError(
-            f"{file} holds no place such as 48210-17: write there which notification was the last one"
+            f"{file} does not contain a position such as 48210-17; write the position of the "
+            "last notification to it"
         ) from None

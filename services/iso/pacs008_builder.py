@@ -1,6 +1,7 @@
-"""Makes the payment between banks that follows from a customer's order: a pacs.008 with everything that the order says of payer, payee and purpose.
+"""Converts a customer's order (pain.001) to the pacs.008 that is sent to the payee's bank.
 
-It is cut from the order's canonical form, element by element, so nothing is lost that no value of ours has. The same order always gives the same bytes.
+Elements are copied from the order's canonical form, so all data about the payer, payee and purpose
+is preserved, including fields that are not parsed into values. The output is deterministic.
 """
 
 import re
@@ -27,7 +28,7 @@ _COPIED: Final = (
     "CdtrAgt", "CdtrAgtAcct", "Cdtr", "CdtrAcct", "UltmtCdtr",
     "InstrForCdtrAgt", "Purp", "RgltryRptg", "Tax", "RltdRmtInf", "RmtInf",
 )  # fmt: skip
-"""The elements that are alike in both messages, in the order of the pacs.008."""
+"""The elements that are the same in both messages, in pacs.008 order."""
 _PAYMENT_TYPE: Final = ("InstrPrty", "SvcLvl", "LclInstrm", "CtgyPurp")
 _IDENTIFIED: Final = re.compile(r"<(?:BICFI|ClrSysMmbId)>")
 _NOT_PROVIDED: Final = "<FinInstnId><Othr><Id>NOTPROVIDED</Id></Othr></FinInstnId>"
@@ -43,7 +44,7 @@ def transfer_of(
     instructed: Agent | None = None,
     creditor_agent: Agent | None = None,
 ) -> Message | NotHanded:
-    """Return the pacs.008 for one order of a pain.001, or why there is none.
+    """Return the pacs.008 for one order of a pain.001, or the reason why it cannot be built.
 
     Args:
         by: The payer's bank.
@@ -86,13 +87,13 @@ def transfer_of(
     (made,) = read([text.encode()])
     if made.faults:
         return NotHanded(
-            "FF01", f"No payment between banks follows from the order: {made.faults[0]}"
+            "FF01", f"The order cannot be converted to a valid pacs.008: {made.faults[0]}"
         )
     return made
 
 
 def _elements_of(order: Message) -> Elements:
-    """Return the elements of an order in their 2019 form. Its own override those of its batch."""
+    """Return an order's elements in the 2019 format. The order's values override its batch's."""
     text = order.canonical.decode()
     if order.name == PAIN_001_2009:
         text = _ADDRESS.sub(_if_valid, converted_from_2009(text))
@@ -107,7 +108,7 @@ def _elements_of(order: Message) -> Elements:
 
 
 def _if_valid(address: re.Match[str]) -> str:
-    """Return an address, or nothing if it is unstructured: interbank messages forbid those."""
+    """Return an address, or "" if it is unstructured, which interbank messages do not allow."""
     parts = children(address[0])
     town, country, lines = (
         [unescape(_TAG.sub("", each)) for each in parts.get(tag, [])]
@@ -118,7 +119,9 @@ def _if_valid(address: re.Match[str]) -> str:
 
 
 def children(element: str) -> dict[str, list[str]]:
-    """The elements directly within an element of a canonical document, by name, each as its text."""
+    """Return the XML text of an element's direct children, grouped by name. The XML must be
+    canonical.
+    """
     found: dict[str, list[str]] = {}
     depth, begin = 0, 0
     for tag in _TAG.finditer(element):
@@ -134,12 +137,12 @@ def children(element: str) -> dict[str, list[str]]:
 
 
 def _amount(element: str) -> tuple[str, str]:
-    """Currency and amount as the order writes them."""
+    """Return the currency and amount of an `Amt` element, exactly as written."""
     said = re.search(r'Ccy="([A-Z]{3})">([0-9.]+)<', element)
     return ("", "") if said is None else (said[1], said[2])
 
 
 def _renamed(element: str, tag: str) -> str:
-    """The same content under another name."""
+    """Return an XML element with its tag replaced by `tag`."""
     begin, end = element.index(">") + 1, element.rindex("</")
     return f"<{tag}>{element[begin:end]}</{tag}>"

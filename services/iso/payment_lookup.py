@@ -1,4 +1,6 @@
-"""Payments as the books have them, found by their ids: whom a return goes to, whose bank a recall is for, whether money came back."""
+"""Looks up payments by id in the books database, to route returns and recalls and detect
+duplicates.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +15,7 @@ from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.tables import id_end
 
 SAME_ID_MAX = 100
-"""Payments looked at for one id: any account may use it."""
+"""Maximum number of payments read for one id. Different accounts may use the same id."""
 _LEAVE_THE_ID = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
 """A transaction that is rejected for one of these reasons does not use its id."""
 
@@ -36,7 +38,9 @@ class Booked:
 
 
 def settled(look: Look, ids: Sequence[bytes], paid_by: bytes | None = None) -> list[Booked]:
-    """The payments that have settled under any of these ids, the newest first. `paid_by`: only those of this account."""
+    """Return the settled payments with any of these ids, newest first, optionally from one
+    payer.
+    """
     payments, assets = look.tables.payments.c, look.tables.assets.c
     payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
     found = look.connection.execute(

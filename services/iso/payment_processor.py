@@ -1,11 +1,12 @@
-"""Pays messages: routes them, hands them to the payee's bank, signs, stores and submits them.
+"""Pays messages: routes them, sends them to the payee's bank, then signs, stores and submits them.
 
-Every final verdict is read from the transaction that has the payment's id on the ledger: the
-payment itself, or the marker with which the gateway refuses it (`refusals`). The ledger gives an id
-to one transaction, so no restart or restore of the store can produce a second, different verdict.
+Every final status (`Verdict`) is read from the transaction that has the payment's id on the ledger:
+either the payment itself, or the marker with which the gateway rejected it (`refusal_markers`). The
+ledger allows one transaction per id, so no restart or restore of the store can produce a second,
+different status.
 
-A payment is signed only after the payee's bank has stored its message, and submitted only after
-the store has its signed bytes.
+A payment is signed only after the payee's bank has stored its message, and submitted only after its
+signed bytes are in the store.
 """
 
 import asyncio
@@ -58,30 +59,30 @@ from tallystick.wallet.core.signed_transaction import Signed, unseal
 from tallystick.wallet.errors import NotAccepted, WalletError
 
 SEND_S: Final = 30.0
-"""For so long one call asks for outcomes. What has none then is asked for again later."""
+"""How long one submission waits for outcomes. Payments without one are retried later."""
 LOOK_S: Final = 0.5
-"""How often the outcomes that are known already are told, while others are waited for."""
+"""Interval at which known outcomes are reported while others are still pending."""
 
 Paid = tuple[store.Row, Message]
 Verdicts = dict[int, Verdict]
-"""Verdicts by the number of the payment's row."""
+"""Payment statuses by row number."""
 Report = Callable[[Verdicts], None]
 
 _NOT_AUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
-"""The ledger rejects a transaction for these reasons without giving it the id."""
+"""A transaction that is rejected for one of these reasons does not use its id."""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """Where a payment goes."""
+    """The destination of a payment: a ledger account and its bank."""
 
     payee: AccountId
     bank: int
-    """The payee's; ours for payments within the bank."""
+    """The payee's bank, which is this bank for an internal payment."""
     instructed: Agent | None = None
     """For a customer's order, the bank that is paid."""
     creditor_agent: Agent | None = None
-    """For a customer's order that names no bank of the payee, the one that the directory gives."""
+    """The payee's bank according to the directory, for a customer's order that does not name it."""
     original: Booked | None = None
     """For a return, the payment that is returned."""
 
@@ -98,22 +99,22 @@ class Sending:
 
 
 class Routing(Protocol):
-    """Finds out where payments go."""
+    """Determines the destination of payments."""
 
     async def routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
-        """For each payment its route, or why it has none."""
+        """Return each payment's route, or the status that explains why it has none."""
         ...
 
 
 class Handing(Protocol):
-    """Gives messages to other banks' hubs: see `passing.handing.Passing`."""
+    """Sends payment messages to other banks' gateways. See `Passing.hand_over`."""
 
     async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Ledger:
-    """The operations on the ledger that `Paying` uses."""
+    """The ledger operations that the payment processor depends on."""
 
     wallet: Wallet
     before: PaidBefore
@@ -124,7 +125,7 @@ class Ledger:
 
 
 class Paying:
-    """Pays from one account."""
+    """Pays ISO 20022 messages from one ledger account."""
 
     def __init__(
         self,
@@ -137,12 +138,12 @@ class Paying:
         zone: tzinfo,
         give_up_ms: int,
     ) -> None:
-        """Set up payments for the bank with the number `bank` and the identifiers `by`.
+        """Set up payments for the bank with the participant id `bank` and the identifiers `by`.
 
         Args:
-            handing: None if messages are not handed to other banks.
+            handing: None if messages are not sent to other banks.
             zone: The time zone in which the network's days begin.
-            give_up_ms: The age at which a payment that has not reached the ledger is refused.
+            give_up_ms: The age at which a payment that has not reached the ledger is rejected.
         """
         self._ledger = ledger
         self._wallet = ledger.wallet
@@ -155,9 +156,9 @@ class Paying:
         self._give_up_ms = give_up_ms
 
     async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
-        """Pay new messages, continue with signed ones, and yield verdicts as they become known.
+        """Pay new messages, resubmit signed ones, and yield their statuses as they become known.
 
-        The caller passes a payment again later unless it has received a final verdict for it.
+        The caller must pass a payment again later unless it has received a final status for it.
         """
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         asked_ms = self._wallet.now_ms()
@@ -201,7 +202,9 @@ class Paying:
         return (await self._verdicts([payment], used))[row.number] if used else None
 
     async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
-        """Use up these payment ids unless they are used, and return those that now are."""
+        """Use up any of these payment ids that are unused, and return the ids now known to be
+        used.
+        """
         used = await self._ledger.refusals.refuse(refusals)
         return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
 
@@ -236,7 +239,7 @@ class Paying:
         return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
 
     async def _verdicts(self, payments: Sequence[Paid], used: Mapping[bytes, Earlier]) -> Verdicts:
-        """Return the verdicts that follow from the transactions under these payments' ids."""
+        """Derive payments' statuses from the transactions that have used their ids."""
         verdicts: Verdicts = {}
         unsigned = []
         for row, message in payments:
@@ -272,12 +275,17 @@ class Paying:
     async def _routed(
         self, fresh: Sequence[Paid]
     ) -> tuple[dict[int, list[Sending]], list[tuple[Paid, Verdict]]]:
-        """Return the payments that may be made, by the payee's bank, and why the others may not."""
+        """Return the payable messages grouped by the payee's bank, and the statuses of the
+        others.
+        """
         by_bank: dict[int, list[Sending]] = defaultdict(list)
         others = []
         for row, message, route, amount in await self._resolved(fresh):
             if not _is_ours(message, self._by):
-                why = refused("AGNT", "Another bank instructs this payment.")
+                why = refused(
+                    "AGNT",
+                    "InstgAgt is another bank. This gateway pays only its own bank's instructions.",
+                )
             elif isinstance(route, Verdict):
                 why = route
             elif isinstance(amount, Verdict):
@@ -295,7 +303,7 @@ class Paying:
     async def _refuse(
         self, stopped: Sequence[tuple[Paid, Verdict]], asked_ms: int, report: Report
     ) -> None:
-        """Report why payments are not made; a final refusal only once the ledger has it."""
+        """Report why payments were not made. A final rejection is first recorded on the ledger."""
         report({row.number: why for (row, _), why in stopped if not why.is_final})
         final = [(paid, why) for paid, why in stopped if why.is_final]
         used = await self._ledger.refusals.record(
@@ -306,7 +314,7 @@ class Paying:
     async def _pay_to(
         self, bank: int, sendings: Sequence[Sending], asked_ms: int, report: Report
     ) -> None:
-        """Pay new messages to one bank."""
+        """Send, sign, store and submit new payments to one bank."""
         ready, stopped = await self._reserved(sendings)
         if self._handing is not None and bank != self._own_bank and ready:
             until_ms = asked_ms + self._ledger.signing.validity_ms
@@ -330,7 +338,7 @@ class Paying:
     async def _reserved(
         self, sendings: Sequence[Sending]
     ) -> tuple[list[Sending], list[tuple[Paid, Verdict]]]:
-        """Reserve the amounts of returns. Returns what may be paid, and why the rest may not."""
+        """Reserve the amounts of returns, and split the payments into payable and blocked ones."""
         ready = [each for each in sendings if each.route.original is None]
         returns = [(each, each.route.original) for each in sendings if each.route.original]
         stopped = []
@@ -348,7 +356,7 @@ class Paying:
     async def _hand(
         self, handing: Handing, bank: int, sendings: Sequence[Sending], until_ms: int
     ) -> list[bytes | NotHanded]:
-        """The roots that these payments to one bank have to name."""
+        """Send payments' messages to one bank, and return a commitment or failure for each."""
         messages = await asyncio.to_thread(self._between_banks, sendings)
         handed = [
             Handed(
@@ -367,7 +375,7 @@ class Paying:
         return [each if isinstance(each, NotHanded) else next(roots) for each in messages]
 
     def _between_banks(self, sendings: Sequence[Sending]) -> list[Message | NotHanded]:
-        """The messages as another bank gets them: of a customer's order, the payment between the banks that follows from it."""
+        """Return the interbank message for each payment, converting customer orders to pacs.008."""
         found: list[Message | NotHanded] = []
         for each in sendings:
             message: Message | NotHanded = each.message
@@ -379,13 +387,13 @@ class Paying:
         return found
 
     def _not_given(self, row: store.Row, why: NotHanded) -> Verdict:
-        """Return the verdict on a payment whose message the payee's bank does not have."""
+        """Return the status of a payment whose message was not delivered to the payee's bank."""
         if why.is_final:
             return refused(why.code, why.sentence)
         if self._is_late(row):
-            return refused(BANK_SILENT, f"The payee's bank was not reached: {why.sentence}")
+            return refused(BANK_SILENT, f"The payee's bank could not be reached: {why.sentence}")
         return Verdict(
-            OPEN, None, f"The payee's bank has not taken the message yet: {why.sentence}"
+            OPEN, None, f"The payee's bank has not accepted the message yet: {why.sentence}"
         )
 
     def _signed(self, sendings: Sequence[Sending], now_ms: int) -> dict[int, bytes]:
@@ -399,7 +407,7 @@ class Paying:
     async def _submit(
         self, payments: Sequence[Paid], report: Report, is_repeat: bool = False
     ) -> None:
-        """Submit the bytes that the store has, and report each outcome without awaiting the rest."""
+        """Submit stored, signed payments, and report each outcome as soon as it is known."""
         if not payments:
             return
         signed = await asyncio.to_thread(self._unsealed, payments)
@@ -429,7 +437,7 @@ class Paying:
     async def _outcomes(
         self, ends: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
     ) -> Verdicts:
-        """Return what the results of submitted bytes mean for their payments."""
+        """Convert the results of submitted transactions to payment statuses."""
         verdicts: Verdicts = {}
         taken, abandoned = [], []
         for paid, end in ends:
@@ -441,12 +449,14 @@ class Paying:
             elif isinstance(end, Held):
                 verdicts[row.number] = HELD
             elif isinstance(end, WalletError):
-                text = f"It is not known yet whether it settles: {end.sentence}"
+                text = f"The outcome is not known yet: {end.sentence}"
                 verdicts[row.number] = Verdict(OPEN, None, text)
             elif is_void:
                 now_ms = self._wallet.now_ms()
                 await self._database.keep(store.unsign, row.number, row.signed or b"", now_ms)
-                text = "The ledger did not execute the payment, so it is signed again."
+                text = (
+                    "The ledger did not execute the payment. It will be signed and submitted again."
+                )
                 verdicts[row.number] = Verdict(OPEN, None, text)
             elif reason is RejectReason.ID_TAKEN:
                 taken.append(paid)
@@ -463,7 +473,7 @@ class Paying:
 
 
 async def _run_all(jobs: Sequence[Coroutine[object, object, None]]) -> None:
-    """Run jobs concurrently to their ends, then raise the first error if there was one."""
+    """Run jobs concurrently until all finish, then raise the first error, if any."""
     for end in await asyncio.gather(*jobs, return_exceptions=True):
         if isinstance(end, BaseException):
             raise end
@@ -478,25 +488,34 @@ def _money_in(raw: bytes) -> tuple[Amount, bytes]:
 
 
 def _as_before(earlier: Earlier, amount: Amount | Verdict, payee: bytes | None) -> Verdict:
-    """Return the verdict on a message whose id a payment has used.
+    """Return the status of a message whose id was already used by a payment.
 
-    The directory of payees may have changed since, so another payee does not prove that it was
-    another payment.
+    The payee directory may have changed since, so a different payee does not prove that it was a
+    different payment.
     """
     if not earlier.verdict.is_final:
         return earlier.verdict
     asked = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
     if asked != (earlier.asset, earlier.amount_minor):
-        return refused(OTHER_CONTENT, "Another payment was made under this UETR, and counts.")
+        return refused(
+            OTHER_CONTENT,
+            "This UETR was already used for a different payment, which is not affected.",
+        )
     if payee == earlier.payee or earlier.verdict.status != SETTLED:
         return earlier.verdict
     account = (earlier.payee or b"").hex()
-    text = f"Do not pay again: this UETR and amount have settled, to {account}. The directory of payees does not lead there."
+    text = (
+        f"Do not pay again: this UETR and amount have settled to {account}. The payee directory "
+        "does not list that account for this payee."
+    )
     return Verdict(OPEN, None, text)
 
 
 def _is_ours(message: Message, by: Writer) -> bool:
-    """Whether our bank instructs the payment: with its money nobody else's are made. Without a common identifier, the sender is trusted."""
+    """Return whether this bank is the instructing agent, so that it never pays for another bank.
+
+    If the two have no identifier in common, the sender is trusted.
+    """
     content = message.content
     if not isinstance(content, CustomerTransfer | BankTransfer | Return):
         return True

@@ -17,13 +17,15 @@ from tallystick.wallet.errors import WalletError
 HOLDS_LEVEL: Final = 3
 """The first protocol level at which a payment can be held."""
 LEVEL_KNOWN_S: Final = 60.0
-"""How long a lower level is remembered before the nodes are asked again."""
+"""How long a lower protocol level is cached before the nodes are queried again."""
 HOLD_MS_MAX: Final = 7 * 24 * 3_600_000
 """Other banks' gateways keep the message of an unsettled payment for at most eight days."""
 
 
 def longest_hold_ms(max_validity_ms: int) -> int:
-    """Return how long a payment may be held in a network, allowing for differences of clocks."""
+    """Return the longest time for which a payment may be held on a network, allowing for clock
+    skew.
+    """
     return min(HOLD_MS_MAX, max(max_validity_ms - CLOCK_MS, max_validity_ms // 2))
 
 
@@ -31,7 +33,9 @@ class Signing:
     """Signs the payments of one account."""
 
     def __init__(self, wallet: Wallet, valid_for_ms: int, hold_for_ms: int | None) -> None:
-        """`hold_for_ms` is how long a payment may wait for review; None if payments never wait."""
+        """Set up the signer. `hold_for_ms` is how long a payment may be held, or None to disable
+        holds.
+        """
         self._wallet = wallet
         self._valid_for_ms = valid_for_ms
         self._hold_for_ms = hold_for_ms
@@ -66,7 +70,7 @@ class Signing:
     def sign(
         self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, now_ms: int
     ) -> Signed:
-        """Sign a payment that names its message by `root`."""
+        """Sign a payment that carries the message commitment `root`."""
         wallet = self._wallet
         common = wallet.terms, wallet.account, PaymentId(id_), now_ms, self.validity_ms
         money = payee, amount.currency, amount.minor

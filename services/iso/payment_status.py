@@ -1,4 +1,7 @@
-"""What is said of a payment, in ISO 20022's codes: never that it failed, unless that is proven. Who hears RJCT pays again."""
+"""Payment statuses in ISO 20022 codes.
+
+RJCT is reported only when a payment has provably failed, because the sender will then pay again.
+"""
 
 from dataclasses import dataclass
 from typing import Final
@@ -10,25 +13,25 @@ REJECTED: Final = "RJCT"
 OPEN: Final = "PDNG"
 
 OTHER_CONTENT: Final = "AM05"
-"""Duplication: a message with this UETR came before, and said something else."""
+"""Duplication: an earlier message had the same UETR but different content."""
 UNKNOWN_CURRENCY: Final = "AM03"
 TOO_LATE: Final = "AB03"
-"""The settlement took too long, and is given up."""
+"""Settlement was aborted because it timed out."""
 BANK_SILENT: Final = "AB08"
 """The payee's bank could not be reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A payment's status, and why."""
+    """A payment's ISO 20022 status, with its reason."""
 
     status: str
     reason: str | None = None
-    """A code of ISO 20022's list of reasons for a status."""
+    """An ISO 20022 status reason code."""
     text: str | None = None
     settled_ms: int | None = None
     entry: str | None = None
-    """What reports call its entry in the account."""
+    """The reference of the payment's entry in account reports."""
     is_held: bool = False
     """The ledger holds the payment for manual review."""
 
@@ -41,7 +44,7 @@ HELD: Final = Verdict(OPEN, None, "The payment is held for manual review.", is_h
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
 
 _REFUSAL: Final = b"refused:"
-"""Begins the note of a marker that records a refusal. The reason code follows."""
+"""Prefix of the note of a marker that records a rejection. The reason code follows."""
 
 _CODES: Final = {
     RejectReason.KEYS_REPLACED: "DS0H",
@@ -65,22 +68,24 @@ _CODES: Final = {
 
 
 def rejected(reason: RejectReason) -> Verdict:
-    """The verdict on a payment that the ledger has rejected."""
+    """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
     return Verdict(REJECTED, _CODES.get(reason, "NARR"), reason.sentence)
 
 
 def refused(code: str, text: str) -> Verdict:
-    """Return the gateway's own refusal. `refusal_markers` records it before it is reported."""
+    """Return a rejection by the gateway itself, which `refusal_markers` records before it is
+    sent.
+    """
     return Verdict(REJECTED, code, text)
 
 
 def refusal_note(verdict: Verdict) -> bytes:
-    """Return the 32 bytes that record a refusal on the ledger: its reason code, never its text."""
+    """Return the 32-byte note that records a rejection on the ledger, with its code but no text."""
     return (_REFUSAL + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
 
 
 def refusal_in(note: bytes) -> Verdict | None:
-    """Return the refusal that a marker's note records, or None for any other note."""
+    """Return the rejection that a marker's note records, or None for any other note."""
     if not note.startswith(_REFUSAL):
         return None
     code = note.removeprefix(_REFUSAL).rstrip(b"\0").decode(errors="replace")[:4]

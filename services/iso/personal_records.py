@@ -1,6 +1,7 @@
-"""The hub's messages that concern somebody, for whoever asks about himself, and how they are deleted.
+"""Lists, erases and reassigns the gateway's stored messages about a data subject.
 
-The ledger and the books remember the ids of payments for good, so a payment whose message was deleted is not made again.
+The ledger and the books service keep payment ids permanently, so erasing a message cannot cause its
+payment to be made again.
 """
 
 from collections.abc import Iterator

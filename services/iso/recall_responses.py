@@ -29,7 +29,7 @@ from tallystick.services.personal_data.vault import Vault
 
 DECLINED: Final = "RJCR"
 RESPONSES_MAX: Final = 100
-"""Responses about one payment that are read. A recall normally gets one or two."""
+"""Maximum number of responses read for one payment. A recall normally gets one or two."""
 
 _PREFIX: Final = Tag(b"tallystick/iso/recall-response")
 _PREFIX_BYTES: Final = 16
@@ -38,7 +38,7 @@ _PREFIX_BYTES: Final = 16
 def notices_for(
     look: Look, own_bank: int, key: bytes, message: Message, resolution: RecallResolution
 ) -> tuple[int, list[Told]] | str:
-    """Return the payer's bank and the notices to send to it, or why there are none.
+    """Return the payer's bank and the notices that forward a camt.029 to it, or an error message.
 
     Args:
         key: The key of the camt.029 in the store.
@@ -54,12 +54,14 @@ def notices_for(
         banks.add(bank)
         notices[id_] = Told(_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
     if len(banks) > 1:
-        return "The payments came from different banks: send one camt.029 for each bank."
+        return "The payments came from different banks. Send one camt.029 per bank."
     return banks.pop(), list(notices.values())
 
 
 def _first_received(look: Look, own_bank: int, uetr: str) -> tuple[int, bytes] | None:
-    """Return the bank and id of the first payment under a UETR, which others may have copied."""
+    """Return the bank and id of the first payment received with a UETR. Later ones may be
+    copies.
+    """
     received = [
         (each.position, each.payer_bank, id_)
         for id_ in (payment_id(name, uetr) for name in ("pacs.008", "pacs.009"))

@@ -1,8 +1,8 @@
-"""Records the gateway's refusals on the ledger, where a restore of the store cannot undo them.
+"""Records the gateway's rejections on the ledger, where a restore of the store cannot undo them.
 
 Before the gateway reports RJCT or CNCL for a payment that the ledger has not seen, it uses up the
-payment's id with a marker (`wallet.core.marker_transactions`). If a payment under that id is still in flight,
-for example from a process whose store was lost, the ledger decides which of the two is first.
+payment's id with a marker (`wallet.core.marker_transactions`). If a payment with that id is still
+in flight, for example from a process whose store was lost, the ledger decides which comes first.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
 
 RECORD_S: Final = 10.0
-"""How long one attempt waits for the ledger. An unrecorded refusal is tried again later."""
+"""How long one attempt waits for the ledger. An unrecorded rejection is retried later."""
 
 
 class Refusals:
-    """Refuses and cancels the payments of one account."""
+    """Records rejections and cancellations of one account's payments on the ledger."""
 
     def __init__(self, wallet: Wallet, before: PaidBefore, valid_for_ms: int) -> None:
         self._wallet = wallet

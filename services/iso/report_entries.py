@@ -1,8 +1,8 @@
-"""Lines of an account's history as entries of a report, with what their messages say as far as the bank has them.
+"""Converts lines of an account's history to report entries, with details from stored messages.
 
-    class Hub: …                       # keeps messages, and implements `Known`
-
-Where nobody has a message, the ledger's own data must do: accounts, banks, a UETR if the id was made from one, and the payer's reference.
+The messages come from an implementation of `Known`. A payment without a message is described with
+ledger data only: the accounts, the banks, the payer's reference, and the UETR if the id was derived
+from one.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -29,9 +29,9 @@ class Paid(NamedTuple):
     """A payment that has settled."""
 
     id: bytes
-    """32 bytes, which an account uses once."""
+    """The 32-byte payment id, which is unique per payer account."""
     payer: bytes
-    """Its account."""
+    """The payer's ledger account."""
     payer_bank: int | None
     payee: bytes
     payee_bank: int | None
@@ -40,28 +40,31 @@ class Paid(NamedTuple):
 
 
 class Known(Protocol):
-    """What a bank's own store knows beside the ledger. Each is asked once for a whole page."""
+    """A source of off-ledger data for reports. Each method is called once per page."""
 
     def messages(
         self, connection: Connection, payments: Collection[Paid]
     ) -> Mapping[Paid, tuple[Message, int]]:
-        """The message that ordered each of these payments, sent or received, and which of its payments this is, from 1 on. Payments without
-        one are left out."""
+        """Return the sent or received message for each payment, and the payment's 1-based index in
+        it.
+
+        Payments without a message are omitted.
+        """
         ...
 
     def accounts(
         self, connection: Connection, accounts: Collection[bytes]
     ) -> Mapping[bytes, Account]:
-        """The IBAN or number of each of these ledger accounts, as far as there is one."""
+        """Return the IBAN or account number of each of these ledger accounts that has one."""
         ...
 
     def account(self, connection: Connection, named: Account) -> bytes | None:
-        """The ledger account that has this IBAN or number; None if the store knows none."""
+        """Return the ledger account with this IBAN or account number, or None if it is unknown."""
         ...
 
 
 class Nothing:
-    """A store that holds no messages and no numbers."""
+    """A `Known` with no messages or account numbers, for reports based on the ledger alone."""
 
     def messages(
         self, connection: Connection, payments: Collection[Paid]
@@ -78,27 +81,27 @@ class Nothing:
 
 
 def moment_at(time_ms: int, zone: ZoneInfo) -> datetime:
-    """A time of the ledger as messages write it."""
+    """Convert a ledger timestamp in milliseconds to a datetime in `zone`."""
     whole = datetime.fromtimestamp(time_ms // 1000, zone)
     return whole.replace(microsecond=time_ms % 1000 * 1000)
 
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """An account on the ledger, as messages name it."""
+    """A ledger account and its bank, as identified in messages."""
 
     account: Account
     participant: int | None
     bank: Agent
 
     def in_currency(self, code: str) -> Account:
-        """The account, where only its money in one currency is meant."""
+        """Return the account with its currency set to `code`."""
         return replace(self.account, currency=code)
 
 
 @dataclass(frozen=True, slots=True)
 class Booked:
-    """A line of an account's history that moved booked money, and its entry."""
+    """A report entry, with the history line and the account that it comes from."""
 
     line: Line
     own: Side
@@ -106,8 +109,11 @@ class Booked:
 
 
 def sides_of(look: Look, known: Known, named: Collection[bytes]) -> Mapping[bytes, Side]:
-    """How reports call these ledger accounts: by IBAN or the bank's own number; else by the bank's number on the ledger and the account's among
-    its accounts, as in `2-17`. The ledger's 40 hex digits are the alias."""
+    """Return how each ledger account is identified in reports.
+
+    The IBAN or the bank's own account number is preferred, otherwise a short number such as `2-17`
+    is used. The 40-digit hex account id is given as the alias.
+    """
     table = look.tables.accounts.c
     rows = look.connection.execute(
         select(table.account, table.participant, table.serial).where(table.account.in_(set(named)))
@@ -123,7 +129,7 @@ def sides_of(look: Look, known: Known, named: Collection[bytes]) -> Mapping[byte
 
 
 def entries_of(look: Look, known: Known, lines: Sequence[Line], zone: ZoneInfo) -> list[Booked]:
-    """The entries that these lines make, in their order. Whatever moved no booked money makes none."""
+    """Convert history lines to entries, in order, skipping lines that change no booked balance."""
     booked = [(line, minor) for line in lines if (minor := booked_minor(line))]
     people = {line.account for line, _ in booked}
     sides = sides_of(look, known, people | {line.other.account for line, _ in booked if line.other})
@@ -141,7 +147,7 @@ def entries_of(look: Look, known: Known, lines: Sequence[Line], zone: ZoneInfo) 
 
 
 def _paid(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Paid | None:
-    """The payment behind an entry; None for new money, which nobody paid."""
+    """Return the payment behind an entry, or None for an issuance, which has no payer."""
     if line.other is None:
         return None
     own = line.account, sides[line.account].participant
@@ -174,6 +180,6 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
 
 
 def _completed(told: Details, ledger: Details) -> Details:
-    """What a message says, with the ledger's accounts and banks where it names none."""
+    """Fill in the accounts and banks that a message's details lack from the ledger's data."""
     names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
     return replace(told, **{name: getattr(told, name) or getattr(ledger, name) for name in names})

@@ -1,4 +1,4 @@
-"""Writes reports of an account into a folder, for people who ask for them by command."""
+"""Writes account reports to a folder, for the command line."""
 
 import asyncio
 from datetime import date, datetime
@@ -29,8 +29,15 @@ from tallystick.wallet.transport.network_file import NetworkFile
 async def write_reports(
     source: Path, account: str, day: date, kind: str, folder: Path, bic: str, now: datetime
 ) -> list[Path]:
-    """Write the files of one day, and return them. `source`: books.toml. `Refused` says why there is no report, `OperationalError` what is wrong
-    with the books, and `OSError` with the folder."""
+    """Write an account's reports for one day to `folder`, and return their paths.
+
+    `source` is the path of books.toml.
+
+    Raises:
+        Refused: There is no such report.
+        OperationalError: The books database or its configuration is unusable.
+        OSError: The folder cannot be written.
+    """
     config = load_config(source)
     try:
         genesis = NetworkFile.load(config.network).genesis
@@ -58,9 +65,11 @@ async def write_reports(
 
 
 def _holder(look: Look, named: str) -> tuple[bytes, int]:
-    """An account and its bank. `Refused(NOT_FOUND)` if there is none."""
+    """Resolve an account number or id to (account, bank), or raise `Refused` (NOT_FOUND)."""
     account = account_numbered(look, named.strip()) or parse_account(named)
     bank = participant_of(look, account)
     if bank is None:
-        raise Refused(RejectReason.NOT_FOUND, f"There is no account {named} in the books.")
+        raise Refused(
+            RejectReason.NOT_FOUND, f"Account {named} was not found in the books database."
+        )
     return account, bank

@@ -1,6 +1,7 @@
-"""Answers a camt.060: the reports that it asks for, or an admi.002 that says why there is none.
+"""Answers a camt.060 with the requested reports, or with an admi.002 that explains the error.
 
-Only accounts of our own bank are told of. A request without an account is about the bank's own one. Not here: what a report says (`account_reports`).
+Only this bank's accounts are reported. A request without an account refers to the bank's root
+account. `account_reports` produces the content.
 """
 
 from collections.abc import AsyncIterator
@@ -22,14 +23,16 @@ from tallystick.services.iso.account_ids import account_numbered, number_of
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 
 DAYS_MAX: Final = 366
-"""Of one request. Each day is a report of its own."""
+"""Maximum number of days in one request. Each day is a separate report."""
 
 KINDS: Final = {name[:8]: name for name in (WITHIN_DAY, CLOSED_DAY, SINGLE)}
-"""By what people ask for, with or without the version."""
+"""Full names of the supported reports, by message type without the version."""
 
 
 class _Declined(Exception):
-    """Why there is no report: a code, a sentence, and the element at fault."""
+    """A report request that cannot be served, with a reason code, a message and the invalid
+    element.
+    """
 
     def __init__(self, code: str, sentence: str, element: str) -> None:
         super().__init__(sentence)
@@ -40,7 +43,7 @@ class _Declined(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Found:
-    """What a request means."""
+    """A validated report request: the report type, the account and the range of days."""
 
     name: str
     account: bytes
@@ -51,10 +54,12 @@ class _Found:
 async def reports_asked(
     reporter: Reporter, about: Message, now: datetime
 ) -> AsyncIterator[ReportFile]:
-    """Yield the answers to a camt.060, each as a file: for every report that it asks for its pages, or one refusal."""
+    """Yield the files that answer a camt.060: the pages of each requested report, or a
+    rejection.
+    """
     request = about.content
     if not isinstance(request, ReportRequest):
-        raise TypeError(f"a {about.name} asks for no report")
+        raise TypeError(f"{about.name} is not a report request")
     asked = Asked(request.message_id, about.name, request.created)
     for number, wish in enumerate(request.reports, 1):
         place = f"AcctRptgReq/RptgReq[{number}]"
@@ -89,23 +94,27 @@ def _understood(look: Look, reporter: Reporter, wish: AskedReport) -> _Found:
     name = KINDS.get(wish.message_name[:8])
     if name is None or wish.message_name not in (name, name[:8]):
         known = ", ".join(KINDS.values())
-        raise _Declined("NARR", f"{wish.message_name} is none of {known}.", "ReqdMsgNmId")
+        raise _Declined(
+            "NARR", f"{wish.message_name} is not supported. Request one of {known}.", "ReqdMsgNmId"
+        )
     today = day_of(look.as_of.time_ms, reporter.zone)
     newest = today - timedelta(days=1) if name == CLOSED_DAY else today
     first = wish.first_day or newest
     last = min(wish.last_day or (newest if wish.first_day else first), newest)
     if first > newest:
-        what = "is not over" if name == CLOSED_DAY else "has not begun"
-        raise _Declined("DT01", f"{first} {what} in the books.", "RptgPrd")
+        what = "has not ended" if name == CLOSED_DAY else "has not started"
+        raise _Declined("DT01", f"{first} {what} yet in the books service.", "RptgPrd")
     if last < first:
-        raise _Declined("DT01", f"The period ends before it begins, on {first}.", "RptgPrd")
+        raise _Declined("DT01", f"The period ends before its start date, {first}.", "RptgPrd")
     if (last - first).days >= DAYS_MAX:
-        raise _Declined("DT01", f"The period has more than {DAYS_MAX} days.", "RptgPrd")
+        raise _Declined(
+            "DT01", f"The period is longer than the limit of {DAYS_MAX} days.", "RptgPrd"
+        )
     return _Found(name, _account(look, reporter, wish.account), first, last)
 
 
 def _account(look: Look, reporter: Reporter, asked: Account | None) -> bytes:
-    """The account of our bank that is meant: by what our own store calls it, by its number or by its alias on the ledger."""
+    """Resolve a requested account of this bank by IBAN or number, short number, or ledger alias."""
     if asked is None:
         return account_numbered(look, number_of(reporter.bank, 0)) or b""
     account = (
@@ -117,7 +126,7 @@ def _account(look: Look, reporter: Reporter, asked: Account | None) -> bytes:
         own_account(look, reporter.viewer, account or b"")
     except Refused:
         shown = asked.iban or asked.number
-        raise _Declined("AC01", f"{shown} is no account of this bank.", "Acct") from None
+        raise _Declined("AC01", f"{shown} is not an account at this bank.", "Acct") from None
     return account or b""
 
 

@@ -1,7 +1,8 @@
-"""Makes answers and puts them into their folder: each is made once, kept with its message's end, and appears whole.
+"""Creates response messages, stores them, and publishes each exactly once in the output folder.
 
-Files are staged first, where nobody looks. The transaction that ends the messages notes that; then the files are moved. So a process that dies
-anywhere leaves an answer that is either not made yet, or will be moved by the next process.
+Files are staged first, then recorded in the transaction that completes their messages, and then
+moved into the folder. After a crash, a response has either not been recorded and is created again,
+or is published by the next process.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ Said = tuple[store.Row, Message, Verdict]
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An answer that is about to be kept."""
+    """A response message that has not been stored yet."""
 
     row: store.Row
     status: str
@@ -38,7 +39,7 @@ class Reply:
 
 
 class Answers:
-    """The answers of one hub."""
+    """Stores, publishes and looks up the gateway's responses."""
 
     def __init__(
         self,
@@ -50,9 +51,11 @@ class Answers:
         now_ms: Callable[[], int],
         pain_002: bool = False,
     ) -> None:
-        """`folder`: where they appear; None: they are only asked for.
+        """Set up the responses of one gateway.
 
-        `pain_002`: answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
+        Args:
+            folder: Where responses are published, or None if they are only served on request.
+            pain_002: Answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
         """
         self._pain_002 = pain_002
         self._database = database
@@ -63,23 +66,25 @@ class Answers:
         self._now_ms = now_ms
         self._news = asyncio.Condition()
         self._is_behind = False
-        """An error came between keeping answers and showing them."""
+        """True if an error may have left stored responses unpublished."""
 
     async def begin(self) -> None:
-        """Show the answers that an earlier process had kept, and delete the files of those that it had not."""
+        """At startup, publish the stored responses that are still staged and delete unrecorded
+        files.
+        """
         left = await self._show_staged()
         if self._folder is not None:
             await asyncio.to_thread(self._folder.discard_all_but, set(map(file_name, left)))
 
     async def catch_up(self) -> None:
-        """Show the answers that were kept, if an error of the disk or the store has come in between."""
+        """Publish the stored responses that a disk or database error has left unpublished."""
         if self._is_behind:
             self._is_behind = False
             with self._noting_errors():
                 await self._show_staged()
 
     async def _show_staged(self) -> list[str]:
-        """Show all answers that may not have appeared yet. Returns their ids."""
+        """Publish all responses that may not have been published yet, and return their ids."""
         left = await self._database.read(store.staged)
         await self._show_open([(id_, n) for id_, n, status in left if status in store.INTERIM])
         await self._publish([id_ for id_, _, status in left if status not in store.INTERIM])
@@ -94,20 +99,20 @@ class Answers:
             raise
 
     async def say(self, verdicts: Sequence[Said]) -> bool:
-        """Answer payments for good. Whether there was something to answer."""
+        """Send the final status of these payments, and return whether any response was new."""
         if not verdicts:
             return False
         return await self.end(await asyncio.to_thread(self._written, verdicts))
 
     async def say_open(self, messages: Sequence[tuple[store.Row, Message, str]]) -> None:
-        """Answer payments of which nothing final is known, each with the reason, unless they have an answer already."""
+        """Send PDNG, with the given explanation, for each payment that has no response yet."""
         if not messages:
             return
         said = [(row, message, Verdict(OPEN, None, why)) for row, message, why in messages]
         await self.open(await asyncio.to_thread(self._written, said))
 
     async def open(self, replies: Sequence[Reply]) -> None:
-        """Keep answers that a final one will follow, unless their messages have an answer already."""
+        """Store and publish interim responses, except for messages that already have a response."""
         if not replies:
             return
         new = await asyncio.to_thread(self._sealed, replies)
@@ -118,14 +123,17 @@ class Answers:
         await self._tell()
 
     async def _show_open(self, answers: Sequence[tuple[str, int]]) -> None:
-        """Put answers that are not final into the folder, given by their ids and messages. Those whose final one is there already are left out."""
+        """Publish interim responses, given as (id, message number), unless a final one exists."""
         if answers:
             ids = [id_ for id_, _ in answers]
             await self.repeat(sorted({number for _, number in answers}), set(ids))
             await self._database.write(store.published, ids)
 
     async def end(self, replies: Sequence[Reply]) -> bool:
-        """Keep final answers, and put them where others look. Whether any was new: a message that has ended gets no second one."""
+        """Store and publish final responses, and return whether any was new.
+
+        A message never gets a second final response.
+        """
         if not replies:
             return False
         with self._noting_errors():
@@ -148,7 +156,9 @@ class Answers:
         return bool(kept)
 
     async def repeat(self, numbers: Sequence[int], only: Collection[str] | None = None) -> None:
-        """Put the answers to these messages into the folder once more, as far as there are any. `only`: those with these ids."""
+        """Publish the existing responses to these messages again, or `only` those with certain
+        ids.
+        """
         for at in range(0, len(numbers), store.TOGETHER_MAX):
             found = await self.of(numbers[at : at + store.TOGETHER_MAX])
             files = {
@@ -161,7 +171,10 @@ class Answers:
                 await asyncio.to_thread(self._folder.put, files)
 
     async def of(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
-        """Ids and bytes of the answers to these messages that count now. Those without one, or of people who were erased, are missing."""
+        """Return the (id, content) of the current responses, by message number.
+
+        Messages without a response, or whose data subjects were erased, are omitted.
+        """
         known = await self._database.read(store.answers_to, numbers)
         found = [each for answers in known.values() for each in answers]
         sealed = [(each.people, each.sealed, ANSWER) for each in found]
@@ -173,7 +186,9 @@ class Answers:
         return answers
 
     async def wait(self, seconds: float) -> bool:
-        """Return at the next answer to anybody, or after so many seconds. Whether there was one."""
+        """Wait up to `seconds` for a new response to any message, and return whether there was
+        one.
+        """
         try:
             async with asyncio.timeout(seconds), self._news:
                 await self._news.wait()
@@ -182,7 +197,9 @@ class Answers:
         return True
 
     async def refuse_file(self, bad: Bad, name: str, in_folder: bool = True) -> bytes:
-        """Say that nothing of a file is taken, and why. `name`: what its sender calls the file."""
+        """Create and return the rejection of a whole file. `name` is the sender's name for the
+        file.
+        """
         self._watch.refused_files.inc()
         number = answer_number(f"{name}\n{bad.sentence}".encode(errors="replace"), "file")
         header = None if bad.message is None else bad.message.header
@@ -203,14 +220,15 @@ class Answers:
         now = self._now()
         replies = []
         for row, message, verdict in verdicts:
-            # Each verdict has a file of its own, so one that comes too late never replaces the staged file of the one that counts.
+            # Each status has its own file name, so a late status never replaces the staged file of
+            # the recorded one.
             number = answer_number(row.key, f"{verdict.status}{verdict.reason or ''}")
             content = self._status(message, verdict, now, number)
             replies.append(Reply(row, verdict.status, number, content))
         return replies
 
     def _status(self, message: Message, verdict: Verdict, now: datetime, number: str) -> bytes:
-        """Return the pacs.002 or pain.002 that reports a verdict."""
+        """Return the pacs.002 or pain.002 that reports a payment's status."""
         by, entry, settled_ms = self._by, verdict.entry, verdict.settled_ms
         status = answers.Status(verdict.status, verdict.reason, verdict.text)
         if self._gets_pain_002(message):
@@ -254,5 +272,5 @@ class Answers:
 
 
 def file_name(id_: str) -> str:
-    """Of an answer's file."""
+    """Return the file name of the response with this id."""
     return f"{id_}.xml"

@@ -1,9 +1,10 @@
 """Counts a return (pacs.004) and the SDK's refunds against the same payment.
 
-The refunds of a payment use a numbered sequence of ids (`wallet.core.refund_ids`). A return has an id
-of its own, so the gateway first reserves its amount with a marker under the next id of that
-sequence. The ledger gives each id to one transaction, so a concurrent refund sees the reservation,
-or the gateway sees the refund. `wallet.payment_requests.gateway_returns` is the SDK's side.
+The refunds of a payment use a numbered sequence of ids (`wallet.core.refund_ids`). A return has a
+separate id, so the gateway first reserves its amount with a marker under the next id of that
+sequence. The ledger allows one transaction per id, so either a concurrent refund sees the
+reservation or the gateway sees the refund. `wallet.payment_requests.gateway_returns` is the SDK's
+side.
 """
 
 from typing import Final
@@ -32,14 +33,18 @@ class Returns:
         self._before = before
 
     async def reserve(self, id_: bytes, original: Booked, amount: Amount) -> Verdict | None:
-        """Return None if the return with this id may be paid, or else why not.
+        """Reserve a return's amount. Return None if it may be paid, or the status that says why
+        not.
 
         The gateway can reserve only in its own account. For a payment to another account of the
         bank, it counts the refunds that the ledger has so far.
         """
         wallet, place = self._wallet, original.place
         if amount.currency != original.asset:
-            return refused(WRONG_AMOUNT, f"The payment was made in {original.asset}.")
+            return refused(
+                WRONG_AMOUNT,
+                f"The return must be in {original.asset}, the currency of the original payment.",
+            )
         asked_ms = wallet.now_ms()
         left_minor, reserved_minor = original.amount_minor, 0
         for number in range(REFUNDS_MAX):
@@ -54,7 +59,9 @@ class Returns:
             elif used.verdict.status != REJECTED:  # a held refund may still settle
                 left_minor -= used.amount_minor or 0
         else:
-            return refused("NARR", f"The payment already has {REFUNDS_MAX} refund attempts.")
+            return refused(
+                "NARR", f"The payment has reached the limit of {REFUNDS_MAX} refund attempts."
+            )
         if amount.minor > left_minor:
             left = f"{wallet.terms.text(max(0, left_minor), original.asset)} {original.asset}"
             text = f"The return exceeds what is left of the payment after refunds: {left}."
@@ -79,4 +86,6 @@ class Returns:
         (end,) = await wallet.submit_many([wallet.sign(draft)], timeout_s=RECORD_S)
         if isinstance(end, Rejected) and end.reason is RejectReason.SAME_ACCOUNT:
             return None
-        return Verdict(OPEN, None, "The amount of the return is not reserved yet.")
+        return Verdict(
+            OPEN, None, "The amount of the return has not been reserved on the ledger yet."
+        )

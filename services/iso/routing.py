@@ -1,8 +1,8 @@
 """Finds the ledger account that a payment goes to, and checks the account that an order debits.
 
-The instructed agent is paid. If the directory of payees has the creditor's own ledger account at
-that bank, that account is paid instead. In a customer's order, the instructed agent is the first
-intermediary if the directory has it, and otherwise the creditor's bank.
+The instructed agent is paid. If the payee directory lists the creditor's own ledger account at that
+bank, that account is paid instead. In a customer's order, the instructed agent is the first
+intermediary if it is in the directory, and otherwise the creditor's bank.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -38,7 +38,9 @@ UNKNOWN_BANK: Final = "RC04"
 NOT_RECEIVED: Final = "AG09"
 
 BEHIND_MS_MAX: Final = 120_000
-"""Books whose newest block is older cannot say that a payment never came. An idle network makes one at least each minute."""
+"""If the newest indexed block is older than this, a missing payment may just not be indexed yet. An
+idle network produces a block at least once a minute.
+"""
 
 
 class Listed(NamedTuple):
@@ -51,11 +53,11 @@ class Listed(NamedTuple):
 
 
 Directory = Mapping[str, Listed]
-"""Entries by their marks."""
+"""Directory entries by identifier."""
 
 
 class Target(NamedTuple):
-    """Whom a message pays."""
+    """The account and banks that a message names as its destination."""
 
     account: Account | None = None
     creditor_agent: Agent | None = None
@@ -64,7 +66,7 @@ class Target(NamedTuple):
 
 
 class Destinations:
-    """Implements `paying.Routing` with the bank's directory of payees."""
+    """Routes payments using the bank's payee directory. Implements `Routing`."""
 
     def __init__(
         self,
@@ -75,7 +77,7 @@ class Destinations:
         own: Agent | None = None,
         bank_codes: Mapping[str, str] | None = None,
     ) -> None:
-        """Route the payments of the bank that is number `bank` on the ledger and `own` in messages.
+        """Set up routing for the bank with the participant id `bank` and the identifiers `own`.
 
         Args:
             bank_codes: BICs by national bank code, for orders that have only IBANs.
@@ -89,7 +91,7 @@ class Destinations:
         self._own = _own_accounts(books.genesis)
 
     async def routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
-        """See `paying.Routing`."""
+        """Return each payment's route, or the status that explains why it has none."""
         targets = [self._target(message) for message in messages]
         sought = {mark for target in targets for mark in _marks(target)}
         sought |= {iban_mark(iban) for each in messages if (iban := _debited_iban(each))}
@@ -107,10 +109,10 @@ class Destinations:
         return found
 
     def _back(self, look: Look, returned: Return, instructed: int | None) -> Route | Verdict:
-        """Return the route back to the payer of the payment that is returned.
+        """Return the route of a return, which leads to the payer of the original payment.
 
-        Any bank can pay under a UETR that it has seen. The payment of the `instructed` bank
-        counts, or the first one if the directory does not have the instructed agent.
+        Any bank can pay with a UETR that it has seen. The payment from the `instructed` bank is
+        used, or the first one if the instructed agent is not in the directory.
         """
         uetr = returned.original.ids.uetr or ""
         # A return that was received is not returned again.
@@ -119,9 +121,13 @@ class Destinations:
         ours.sort(key=lambda each: (each.payer_bank != instructed, each.position))
         bank = ours[0].payer_bank if ours else None
         if bank is None and self._now_ms() - look.as_of.time_ms > BEHIND_MS_MAX:
-            return Verdict(OPEN, None, "The books are behind, and do not have the payment yet.")
+            return Verdict(
+                OPEN,
+                None,
+                "The original payment was not found, but the books service is still catching up.",
+            )
         if bank is None:
-            return refused(NOT_RECEIVED, "No payment with this UETR has come to this bank.")
+            return refused(NOT_RECEIVED, "This bank has not received a payment with this UETR.")
         if instructed not in (None, bank):
             return refused("AGNT", "InstdAgt is not the bank that made the original payment.")
         return Route(AccountId(ours[0].payer), bank, original=ours[0])
@@ -146,11 +152,13 @@ class Destinations:
         return Target()
 
     def _unless_own(self, agent: Agent | None) -> Agent | None:
-        """Return None for our own bank: if it is instructed, it pays the next bank in the chain."""
+        """Return `agent`, or None if it is this bank, which then pays the next bank in the
+        chain.
+        """
         return None if is_same_bank(agent, self._agent) else agent
 
     def _foreign_debit(self, order: Message, directory: Directory) -> Verdict | None:
-        """Return the refusal of an order that debits an account at another bank, else None."""
+        """Return a rejection if an order debits an account at another bank, otherwise None."""
         batches = order.content.batches if isinstance(order.content, Initiation) else ()
         if any(is_same_bank(each.debtor_agent, self._agent) is False for each in batches):
             return refused("AGNT", "DbtrAgt is another bank. Send the order to that bank.")
@@ -165,7 +173,7 @@ class Destinations:
         return refused("AC02", text) if is_foreign else None
 
     def _look_up(self, look: Look, marks: set[str]) -> Directory:
-        """Return the entries that these marks lead to, if their accounts belong to a bank."""
+        """Return the directory entries for these identifiers whose accounts belong to a bank."""
         entries = find(look.connection, self._vault, self._bank, sorted(marks))
         payees = {mark: some[0].payee for mark, some in entries.items() if some}
         others = {each.account for each in payees.values()} - self._own.keys()
@@ -186,7 +194,7 @@ def _route(target: Target, directory: Directory) -> Route | Verdict:
     elif target.via is None or is_same_bank(target.via, target.creditor_agent):
         paid = customer or _first(directory, _bank_marks(target.creditor_agent))
     elif code := code_of(target.via):
-        return refused(UNKNOWN_BANK, f"InstdAgt {code} is not in the directory of payees.")
+        return refused(UNKNOWN_BANK, f"InstdAgt {code} is not in the payee directory.")
     else:
         return refused(MISSING_BIC, "InstdAgt has neither a BIC nor a clearing system member id.")
     if paid is not None:
@@ -194,11 +202,11 @@ def _route(target: Target, directory: Directory) -> Route | Verdict:
     if not code_of(target.creditor_agent):
         text = "The payee's bank cannot be determined from the account. Add its BIC (CdtrAgt)."
         return refused(MISSING_BIC, text)
-    return refused(UNKNOWN_BANK, "Neither the payee nor their bank is in the directory of payees.")
+    return refused(UNKNOWN_BANK, "Neither the payee nor their bank is in the payee directory.")
 
 
 def _order_route(target: Target, directory: Directory) -> Route | Verdict:
-    """Return the route of a customer's order, with the agents for the pacs.008 that follows."""
+    """Return the route of a customer's order, with the agents for the resulting pacs.008."""
     if _first(directory, _bank_marks(target.via)) is None:
         target = target._replace(via=None)
     route = _route(target, directory)
@@ -226,7 +234,7 @@ def _account_marks(target: Target) -> list[str]:
 
 
 def _bank_marks(agent: Agent | None) -> list[str]:
-    """Return the marks of a bank, the most specific first: a branch, then its head office."""
+    """Return a bank's identifiers, most specific first: the branch, then the head office."""
     if agent is None:
         return []
     codes = agent.bic, (agent.bic or "")[:8], code_of(replace(agent, bic=None))
@@ -239,7 +247,7 @@ def _debited_iban(message: Message) -> str | None:
 
 
 def _agent_of(code: str, name: str) -> Agent:
-    """Return the agent for a bank code of the directory, or by name if there is none."""
+    """Build an agent from a directory entry's bank code, or from the bank's name if it has none."""
     system, _, member = code.rpartition("/")
     if system:
         return Agent(None, None, system, member, None)
@@ -247,6 +255,6 @@ def _agent_of(code: str, name: str) -> Agent:
 
 
 def _own_accounts(genesis: Genesis) -> dict[bytes, int | None]:
-    """Each bank's own account, the first that it has."""
+    """Map each bank's root account to the bank's participant id."""
     chain = chain_of(genesis_hash(genesis))
     return {account_id(chain, each.id, 0): int(each.id) for each in genesis.participants}

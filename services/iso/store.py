@@ -1,12 +1,16 @@
-"""What the hub keeps of messages, from the moment that it has read them until their answers are out. Functions take a connection first.
+"""Database operations on the gateway's messages and responses, from intake to publication.
 
-| a process that dies after … | finds when it starts again … | and goes on |
-|---|---|---|
-| `add` | messages in CHECKED | `drop_unreleased` forgets them; their file is still in its folder, or its sender has no answer |
-| `release` | RELEASED, and the file still in its folder | pays; the file is taken again, and each message gets its one answer |
-| `sign` | SIGNED with the bytes | sends the same bytes |
-| staging the answers' files | SIGNED, and files that nobody sees | asks for the outcomes again, and writes the same files again |
-| `end` | ENDED, answers with `staged` | moves the files that are not moved yet |
+Functions take a connection as their first argument. Recovery depends on the last step before a
+crash:
+
+- After `add`, the messages are CHECKED and `drop_unreleased` deletes them. Their file is still in
+  its folder, or its sender has had no response.
+- After `release`, they are RELEASED and are paid. The file is read again, and each message still
+  gets only one response.
+- After `sign`, they are SIGNED, and the stored bytes are submitted again.
+- After staging the responses, they are still SIGNED. The outcomes are looked up again, and the same
+  files are written again.
+- After `end`, they are ENDED, and the responses that are marked `staged` are published.
 """
 
 from collections import defaultdict
@@ -27,16 +31,16 @@ from tallystick.services.personal_data.vault import PersonId
 T = TypeVar("T")
 
 KIND: Final = "iso"
-"""Of the links that say whom a message concerns."""
+"""The record kind of the links between these messages and their data subjects."""
 INTERIM: Final = ("PDNG", "PDCR")
-"""Statuses of answers that a final one follows."""
+"""The statuses of interim responses, which are followed by a final one."""
 TOGETHER_MAX: Final = 500
-"""Keys in one condition."""
+"""Maximum number of keys in one SQL condition."""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A message of the store."""
+    """A stored, encrypted message and its processing state."""
 
     number: int
     key: bytes
@@ -50,10 +54,10 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer to a message."""
+    """An encrypted response to a message, ready to be stored."""
 
     id: str
-    """Also its file's name."""
+    """The response's message id, which is also its file name."""
     message: int
     status: str
     sealed: bytes
@@ -62,7 +66,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class SealedAnswer:
-    """An answer as it lies in the store, with the people for whom it is sealed."""
+    """A stored response, with the data subjects whose keys encrypt it."""
 
     id: str
     message: int
@@ -72,7 +76,7 @@ class SealedAnswer:
 
 
 def found(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, Row]:
-    """The messages that have these keys."""
+    """Return the stored messages that have these keys."""
     rows: dict[bytes, Row] = {}
     for some in _together(keys):
         for row in connection.execute(select(*_COLUMNS).where(MESSAGES.c.key.in_(some))):
@@ -81,7 +85,7 @@ def found(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, Row]:
 
 
 def add(connection: Connection, file: int, new: Sequence[New], now_ms: int) -> None:
-    """Keep messages of a file that is not read to its end."""
+    """Insert messages, in state CHECKED, from a file that is still being read."""
     rows = [
         {
             "key": each.key,
@@ -100,23 +104,23 @@ def add(connection: Connection, file: int, new: Sequence[New], now_ms: int) -> N
 
 
 def release(connection: Connection, file: int, now_ms: int) -> int:
-    """The whole file is good: from now on its messages are worked on. Their number."""
+    """Release the messages of a fully validated file for processing, and return their count."""
     of_file = update(MESSAGES).where(*_checked(file))
     return connection.execute(of_file.values(state=State.RELEASED, due_ms=now_ms)).rowcount
 
 
 def drop(connection: Connection, file: int) -> None:
-    """Forget the messages of a file that is bad."""
+    """Delete the unreleased messages of a rejected file."""
     _drop(connection, MESSAGES.c.file == file)
 
 
 def drop_unreleased(connection: Connection) -> None:
-    """Forget what an earlier process had not read to its end."""
+    """Delete the messages of all files that a previous process did not finish reading."""
     _drop(connection)
 
 
 def forget(connection: Connection, keys: Sequence[bytes]) -> None:
-    """Delete messages and their answers, because somebody whom they concern is erased."""
+    """Delete messages and their responses, for example because a data subject is being erased."""
     for some in _together(keys):
         of_them = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(some))
         connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(of_them)))
@@ -125,7 +129,9 @@ def forget(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def due(connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()) -> list[Row]:
-    """The messages that somebody has to look at now, the longest due first. `busy`: those that are worked on."""
+    """Return up to `count` messages that are due for processing, oldest first, except those
+    `busy`.
+    """
     wanted = select(*_COLUMNS).where(
         MESSAGES.c.due_ms <= now_ms, MESSAGES.c.number.not_in(list(busy))
     )
@@ -134,7 +140,11 @@ def due(connection: Connection, now_ms: int, count: int, busy: Iterable[int] = (
 
 
 def sign(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
-    """Keep the bytes of payments, before anybody else sees them. Returns those that have ended or were erased meanwhile: they must not be sent."""
+    """Store the signed bytes of payments. This must happen before they are submitted.
+
+    Returns the numbers of the messages that have been completed or erased in the meantime, which
+    must not be submitted.
+    """
     waiting = _in_state(connection, list(signed), State.RELEASED)
     rows = [{"of": number, "bytes": signed[number]} for number in waiting]
     if rows:
@@ -144,21 +154,28 @@ def sign(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
 
 
 def unsign(connection: Connection, number: int, signed: bytes, now_ms: int) -> None:
-    """These bytes provably never settle: their payment is signed anew, unless it has other bytes by now, or has ended."""
+    """Discard signed bytes that can provably never settle, so that the payment is signed again.
+
+    Does nothing if the payment has different bytes by now or is complete.
+    """
     still = MESSAGES.c.state == State.SIGNED, MESSAGES.c.signed == signed
     again = update(MESSAGES).where(MESSAGES.c.number == number, *still)
     connection.execute(again.values(signed=None, state=State.RELEASED, due_ms=now_ms))
 
 
 def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
-    """Look at these messages again at that time, unless they have ended meanwhile."""
+    """Schedule these messages for processing at `due_ms`, unless they are complete."""
     for some in _together(numbers):
         open_ = MESSAGES.c.number.in_(some), MESSAGES.c.state != State.ENDED
         connection.execute(update(MESSAGES).where(*open_).values(due_ms=due_ms))
 
 
 def end(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
-    """Keep the final answers to messages, whose files are staged. Returns those that were kept: a message that has ended gets no second one."""
+    """Store final responses whose files are staged, complete their messages, and return the new
+    ones.
+
+    A message that is already complete gets no second response.
+    """
     numbers = list({each.message for each in answers})
     open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
     new = [each for each in answers if each.message in open_]
@@ -169,14 +186,14 @@ def end(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
 
 
 def finish(connection: Connection, numbers: Sequence[int]) -> None:
-    """Nothing is left to do for these messages."""
+    """Mark these messages as complete."""
     if numbers:
         ended = _BY_NUMBER.values(state=State.ENDED, due_ms=None)
         connection.execute(ended, [{"of": number} for number in numbers])
 
 
 def answer_first(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
-    """Keep answers that are not final, each unless its message has an answer already. Returns those that were kept."""
+    """Store interim responses for messages that have no response yet, and return those stored."""
     numbers = list({each.message for each in answers})
     open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
     wanted = open_ - answers_to(connection, numbers).keys()
@@ -187,19 +204,19 @@ def answer_first(connection: Connection, answers: Sequence[Answer]) -> list[Answ
 
 
 def staged(connection: Connection) -> list[tuple[str, int, str]]:
-    """The answers whose files may not stand where others look: id, number of the message, status."""
+    """Return (id, message number, status) for each response that may not be published yet."""
     wanted = select(ANSWERS.c.id, ANSWERS.c.message, ANSWERS.c.status).where(ANSWERS.c.staged == 1)
     return [(id_, message, status) for id_, message, status in connection.execute(wanted)]
 
 
 def published(connection: Connection, ids: Sequence[str]) -> None:
-    """These answers' files stand where others look."""
+    """Record that the files of these responses have been published."""
     for some in _together(ids):
         connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(some)).values(staged=0))
 
 
 def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list[SealedAnswer]]:
-    """What counts now of the answers to these messages: the final ones, else those that are not."""
+    """Return each message's final responses, or its interim ones if there is no final one."""
     found: dict[int, list[SealedAnswer]] = defaultdict(list)
     for some in _together(numbers):
         wanted = (
@@ -225,13 +242,13 @@ def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list
 
 
 def numbers_of(connection: Connection, file: int) -> list[int]:
-    """The messages of a file that is not released yet, in their order."""
+    """Return the numbers of an unreleased file's messages, in order."""
     of_file = select(MESSAGES.c.number).where(*_checked(file))
     return list(connection.scalars(of_file.order_by(MESSAGES.c.number)))
 
 
 def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
-    """Those of these messages that have no final answer yet."""
+    """Return those of these messages that have no final response yet."""
     rows: list[Row] = []
     for some in _together(numbers):
         wanted = select(*_COLUMNS).where(
@@ -242,18 +259,20 @@ def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
 
 
 def unanswered(connection: Connection, came_before_ms: int, after: int) -> list[Row]:
-    """Return the next open messages behind the number `after` that came before this time and have no answer at all."""
+    """Return the next open messages, after number `after`, that are old and have no response
+    yet.
+    """
     answered = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
     numbers = select(MESSAGES.c.number).where(
         MESSAGES.c.due_ms > 0, MESSAGES.c.came_ms < came_before_ms, ~answered
     )
-    # Sorted here, so that the database goes by the index of open messages and not through all that ever came.
+    # Sort in Python, so that the database uses the index of open messages instead of a full scan.
     wanted = nsmallest(TOGETHER_MAX, (n for n in connection.scalars(numbers) if n > after))
     return open_among(connection, wanted)
 
 
 def waiting(connection: Connection) -> tuple[int, int | None]:
-    """How many messages wait for their final answer, and since when the oldest does."""
+    """Return the number of messages without a final response, and when the oldest was received."""
     open_ = select(func.count(), func.min(MESSAGES.c.came_ms)).where(MESSAGES.c.due_ms.is_not(None))
     row = connection.execute(open_).one()
     return row[0], row[1]
@@ -267,7 +286,7 @@ _BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
 
 
 def _in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
-    """Those of these messages that are so far, and stay there until this transaction ends."""
+    """Return those of these messages that are in one of `states`, locking their rows."""
     found: set[int] = set()
     for some in _together(numbers):
         wanted = select(MESSAGES.c.number).where(

@@ -17,11 +17,13 @@ from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.tables import GATEWAY, MESSAGES
 
 LEASE_MS: Final = 30_000
-"""How long after its last renewal a lease keeps a gateway with another host or folder out."""
+"""How long a lease lasts after renewal. Until then, it excludes gateways on other hosts or
+folders.
+"""
 PAYMENTS_INSPECTED: Final = 1_000
 """How many recent payments identify the owner of a store from an earlier release."""
 
-_OWN_STORE: Final = "give this gateway a books.toml with a database of its own"
+_OWN_STORE: Final = "give this gateway a books.toml with a separate database"
 
 
 def owner(connection: Connection) -> Identity | None:
@@ -66,13 +68,13 @@ def acquire(
 
 
 def renew(connection: Connection, holder: bytes, now_ms: int) -> bool:
-    """Extend the lease. Returns False if another gateway has taken it."""
+    """Extend the lease, or return False if another gateway has taken it."""
     ours = update(GATEWAY).where(GATEWAY.c.holder == holder)
     return connection.execute(ours.values(renewed_ms=now_ms)).rowcount == 1
 
 
 def release(connection: Connection, holder: bytes) -> None:
-    """Let another gateway of the same bank start immediately."""
+    """Give up the lease, so that another gateway of the same bank can start immediately."""
     renew(connection, holder, 0)
 
 
@@ -92,6 +94,6 @@ def _check_earlier_payments(
 
 def _open_messages_of(account: bytes) -> str:
     return (
-        f"the store has open messages and was used by the gateway of account {account.hex()}:"
-        f" let that gateway finish them, or {_OWN_STORE}"
+        f"the store has unfinished messages from the gateway of account {account.hex()}: let "
+        f"that gateway finish them, or {_OWN_STORE}"
     )

@@ -1,4 +1,4 @@
-"""Creates what is missing of the bank's store, so that the gateway may run before the books."""
+"""Initializes the bank's store, so that the gateway can start before the books service has run."""
 
 from sqlalchemy import Connection
 

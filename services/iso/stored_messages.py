@@ -1,4 +1,7 @@
-"""A message as the store has it: sealed for the people whom it concerns, and read again without parsing its XML anew."""
+"""Encrypts messages for the store under their data subjects' keys, and decrypts them again.
+
+A payment's parsed content is stored with it, so its XML is not parsed a second time.
+"""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -19,7 +22,7 @@ PERSON_BYTES: Final = 16
 
 
 class _Kept(msgspec.Struct, array_like=True, frozen=True):
-    """What is sealed. Fields are added at the end only."""
+    """The plaintext of a stored message. New fields must be added at the end."""
 
     name: str
     order: int
@@ -27,14 +30,14 @@ class _Kept(msgspec.Struct, array_like=True, frozen=True):
     reference: str | None
     canonical: bytes
     hash: bytes
-    """Of a message that was read in parts."""
+    """The content hash of a message that was read in parts."""
     content: bytes
-    """The value, so that a payment's XML is parsed once only; empty for messages of other kinds."""
+    """A payment's packed content, which avoids parsing its XML again. Empty for other messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class New:
-    """A message that is about to be kept."""
+    """An encrypted message that is ready to be stored."""
 
     key: bytes
     name: str
@@ -43,7 +46,7 @@ class New:
 
 
 def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) -> list[New]:
-    """Seal messages. Their people are looked up, or become known."""
+    """Encrypt messages for storage, registering any new data subjects."""
     said = [(each.content, each.canonical) for each in messages if each.content is not None]
     people = people_in(vault, said, originals)
     sealed = vault.seal_many(
@@ -56,20 +59,22 @@ def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) ->
 
 
 def unsealed(vault: Vault, rows: Iterable[tuple[bytes, bytes]]) -> list[Message | None]:
-    """Messages from their people and sealed bytes; None where somebody has been erased."""
+    """Decrypt (data subject ids, ciphertext) pairs into messages, giving None for erased ones."""
     opened = vault.open_many((people_of(people), sealed, PURPOSE) for people, sealed in rows)
     return [None if each is None else _unpacked(each) for each in opened]
 
 
 def people_of(joined: bytes) -> tuple[PersonId, ...]:
-    """The ids that a row has in one field."""
+    """Split a row's `people` column into data subject ids."""
     return tuple(
         PersonId(joined[at : at + PERSON_BYTES]) for at in range(0, len(joined), PERSON_BYTES)
     )
 
 
 def _packed(message: Message) -> bytes:
-    """Return what is sealed. Of a pain.001 as a whole that is its id and its hash: the names stand in its orders."""
+    """Return a message's plaintext. For a whole pain.001, this is only its id and hash, no
+    names.
+    """
     kept = _Kept(
         message.name,
         message.order,
@@ -83,9 +88,9 @@ def _packed(message: Message) -> bytes:
 
 
 def content_from(name: str, packed: bytes, canonical: bytes) -> Content | None:
-    """Return what a kept message says: from its packed value if it has one, else from its XML. None if it has neither."""
+    """Return a stored message's content from its packed form, or else its XML, or else None."""
     if packed:
-        # Another release may have packed other fields. The XML says the same.
+        # Another release may have packed different fields, so fall back to the XML.
         with suppress(msgspec.ValidationError):
             content: Content = msgspec.msgpack.decode(packed, type=PAYING[name])
             return content

@@ -1,7 +1,7 @@
-"""Decides to whom stored messages belong when one person is split into several.
+"""Reassigns stored messages when one data subject is split into several.
 
 Since format 2 of the key database, a message is encrypted under the key of the IBAN or account
-number that it names, so nothing changes. Older messages may be under a key of the other person.
+number that it names, so nothing changes. Older messages may be under the other person's key.
 """
 
 import re
@@ -22,9 +22,9 @@ _UETR: Final = re.compile(r"UETR>([0-9a-f-]{36})<")
 def new_people(
     separation: Separation, messages: Mapping[K, tuple[Sequence[PersonId], bytes]]
 ) -> dict[K, tuple[PersonId, ...]]:
-    """Return the new people of each message whose people change.
+    """Return the new data subjects of each message that must be reassigned.
 
-    `messages` has the current people and the canonical XML of each. A message that names no
+    `messages` has the current data subjects and the canonical XML of each. A message that names no
     account of the group, such as a recall, follows the payment with the same UETR.
     """
     texts = {key: document.decode() for key, (_, document) in messages.items()}

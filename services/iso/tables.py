@@ -1,4 +1,7 @@
-"""The hub's tables, in the bank's own store. A change here is a migration in `services/books/store/migrations/versions`."""
+"""The gateway's tables in the bank's store.
+
+Any change requires a migration in `services/books/store/migrations/versions`.
+"""
 
 from enum import IntEnum
 from typing import Final
@@ -9,16 +12,16 @@ from tallystick.services.personal_data.tables import NUMBER, STORE
 
 
 class State(IntEnum):
-    """How far a message is. Numbers are for ever."""
+    """The processing state of a message. The values are stored and must not change."""
 
     CHECKED = 0
-    """It lies here, and its file may still prove bad."""
+    """The message is stored, but the rest of its file may still turn out to be invalid."""
     RELEASED = 1
-    """The whole file is good: it will be answered."""
+    """The whole file is valid, so the message will be processed and answered."""
     SIGNED = 2
-    """A payment's signed bytes lie here: it may have settled."""
+    """The signed transaction is stored, so the payment may have settled."""
     ENDED = 3
-    """Its final answer is made."""
+    """The final response has been created."""
 
 
 MESSAGES: Final = Table(
@@ -35,8 +38,13 @@ MESSAGES: Final = Table(
     Column("came_ms", NUMBER, nullable=False),
     Column("due_ms", NUMBER),
 )
-"""Messages that came, in their order. `key`: see `ids.key_of`. `people`: the ids of all whom it concerns, 16 bytes each. `signed`: the payment's
-bytes as they were first sent. `due_ms`: when the hub looks at it next; NULL while nobody has to."""
+"""Received messages, in order of arrival.
+
+- `key`: see `message_ids.key_of`.
+- `people`: the ids of the data subjects, 16 bytes each.
+- `signed`: the signed transaction, exactly as first submitted.
+- `due_ms`: when to process the message next, or NULL if nothing is scheduled.
+"""
 _OPEN: Final = MESSAGES.c.due_ms.is_not(None)
 Index("iso_messages_due", MESSAGES.c.due_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 _CHECKED: Final = MESSAGES.c.state == int(State.CHECKED)
@@ -52,8 +60,12 @@ ANSWERS: Final = Table(
     Column("made_ms", NUMBER, nullable=False),
     Column("staged", SmallInteger, nullable=False),
 )
-"""What was answered. `id`: what the answer calls itself, and its file. `sealed`: its bytes, for the same people as the message's. `staged`: 1 until its
-file stands where others look."""
+"""Responses to messages.
+
+- `id`: the response's message id and file name.
+- `sealed`: its content, encrypted for the same data subjects as the message.
+- `staged`: 1 until its file has been published.
+"""
 Index("iso_answers_of", ANSWERS.c.message)
 _STAGED: Final = ANSWERS.c.staged == 1
 Index("iso_answers_staged", ANSWERS.c.id, sqlite_where=_STAGED, postgresql_where=_STAGED)

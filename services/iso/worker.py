@@ -1,6 +1,7 @@
-"""Works on messages that were taken, many at a time, until each has its final answer.
+"""Processes stored messages in batches until each has a final response.
 
-It reads what is due from the store and remembers nothing itself, so another process can go on at any moment.
+The worker reads due messages from the store and keeps no state, so another process can take over at
+any time.
 """
 
 import asyncio
@@ -25,36 +26,36 @@ from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
 BATCH: Final = 500
-"""Messages that are worked on together."""
+"""Maximum number of messages per batch."""
 BATCHES_MAX: Final = 4
-"""At once: while one waits for its block, the next is signed."""
+"""Maximum number of concurrent batches. While one waits for its block, the next is signed."""
 AGAIN_MS: Final = 5_000
-"""When a message is looked at again whose end is not known."""
+"""Delay before rechecking a message whose outcome is unknown."""
 ASK_MS: Final = 30_000
-"""When a recall is looked at again that is not decided."""
+"""Delay before rechecking an undecided recall."""
 HELD_MS_MAX: Final = 60_000
 """The longest interval between two lookups of a held payment. It grows with the payment's age."""
 FAULT_MS: Final = 60_000
-"""When a message is tried again that an error of ours stopped."""
+"""Delay before retrying a message that caused an internal error."""
 LOOK_S: Final = 1.0
-"""How often the store is asked for what is due, if nobody has called."""
+"""Interval at which the store is polled for due messages if the worker is not woken."""
 TROUBLE_S: Final = 2.0
-"""After an error of the world."""
+"""Pause after an operational error, such as an unavailable database."""
 
 log = structlog.get_logger("iso")
 
 
 class Asked(Protocol):
-    """Answers messages that do not pay."""
+    """Answers non-payment messages, such as status requests and recalls."""
 
     async def answer(self, asked: Sequence[Paid]) -> Answered:
-        """What can be said now. Messages without a final answer are given here again."""
+        """Return the responses that are available now. Messages without a final one are retried."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What the work needs."""
+    """The dependencies of the gateway's worker."""
 
     database: Database
     vault: Vault
@@ -65,10 +66,12 @@ class Parts:
 
 
 class Working:
-    """The hub's work. `run` it until it is cancelled."""
+    """The gateway's main loop, which pays or answers each due message."""
 
     def __init__(self, parts: Parts, open_after_ms: int) -> None:
-        """`open_after_ms`: after which a payment without an end is answered with PDNG."""
+        """Set up the worker. A payment that has no outcome after `open_after_ms` is reported as
+        PDNG.
+        """
         self._parts = parts
         self._open_after_ms = open_after_ms
         self._busy: dict[int, None] = {}
@@ -83,11 +86,11 @@ class Working:
         return self.credential_error or self._error
 
     def call(self) -> None:
-        """There is something new to do."""
+        """Wake the worker because new messages have been stored."""
         self._called.set()
 
     async def run(self) -> None:
-        """Work on whatever is due."""
+        """Process due messages until cancelled."""
         room = asyncio.Semaphore(BATCHES_MAX)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_informed())
@@ -116,7 +119,10 @@ class Working:
                 self._rest(error)
 
     async def inform(self) -> None:
-        """Show answers that an error has held back, and say PDNG of payments that the work does not come to, whatever holds it up."""
+        """Publish responses that an error has delayed, and report PDNG for overdue payments.
+
+        This runs separately from the batches, so senders get a status even if processing is stuck.
+        """
         parts, after = self._parts, 0
         await parts.answers.catch_up()
         before_ms = parts.now_ms() - self._open_after_ms - AGAIN_MS
@@ -133,7 +139,7 @@ class Working:
             return []
 
     async def _work(self, rows: Sequence[store.Row]) -> None:
-        """One batch. What the world does to it is told, and tried again."""
+        """Process one batch. Operational errors are logged, and the batch is retried later."""
         try:
             await self._answer(rows)
             self._error = ""
@@ -145,7 +151,7 @@ class Working:
                 for row in rows:
                     await self._work([row])
             else:
-                log.exception("a message cannot be worked on", number=rows[0].number)
+                log.exception("failed to process a message", number=rows[0].number)
                 later_ms = self._parts.now_ms() + FAULT_MS
                 await self._parts.database.keep(store.postpone, [rows[0].number], later_ms)
         finally:
@@ -154,7 +160,7 @@ class Working:
 
     def _rest(self, error: Exception) -> None:
         if self._error != str(error):
-            log.warning("cannot go on now", why=str(error))
+            log.warning("message processing is blocked; will retry", why=str(error))
         self._error = str(error)
 
     async def _answer(self, rows: Sequence[store.Row]) -> None:
@@ -166,7 +172,7 @@ class Working:
         asked: list[Paid] = []
         conflicting: list[Paid] = []
         for row, message in zip(rows, messages, strict=True):
-            # Somebody was erased, or it is a pain.001 as a whole, whose orders are answered.
+            # A data subject was erased, or this is a whole pain.001, whose orders are answered.
             if message is None or message.content is None:
                 gone.append(row.number)
             elif not pays(message):
@@ -176,7 +182,9 @@ class Working:
             else:
                 paid[row.number] = row, message
         if lost := messages.count(None):
-            log.error("messages open no more and get no answer: send them again", count=lost)
+            log.error(
+                "messages cannot be decrypted and will get no response; resend them", count=lost
+            )
         if gone:
             await parts.database.keep(store.finish, gone)
         if asked:  # first, so that a recall finds its payment unsigned
@@ -187,10 +195,10 @@ class Working:
             await self._refuse_conflicting(conflicting)
 
     async def _refuse_conflicting(self, conflicting: Sequence[Paid]) -> None:
-        """Refuse messages that reuse a UETR, once the ledger can no longer pay them.
+        """Reject messages that reuse a UETR, once the ledger can no longer pay them.
 
-        That is so when the first message with the UETR has used the id. Until then, a restored
-        store could take the refused message for the first one.
+        That is the case when the first message with the UETR has used the id. Until then, a
+        restored store could mistake the rejected message for the first one.
         """
         parts = self._parts
         ids = {row.number: key_of(message) for row, message in conflicting}
@@ -204,7 +212,7 @@ class Working:
         await parts.database.write(store.postpone, left, parts.now_ms() + AGAIN_MS)
 
     async def _ask(self, asked: Sequence[Paid]) -> None:
-        """Answer what does not pay."""
+        """Answer non-payment messages, and reschedule those that have no final response yet."""
         parts = self._parts
         answered = await parts.asked.answer(asked)
         await parts.answers.end(answered.final)
@@ -236,7 +244,7 @@ class Working:
             await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
 
     async def say_open(self, rows: Sequence[store.Row]) -> None:
-        """Tell who sent these messages that their end is not known yet, unless they were told."""
+        """Report PDNG for those of these payments that have no response yet."""
         pairs = [(row.people, row.sealed) for row in rows]
         messages = await asyncio.to_thread(unsealed, self._parts.vault, pairs)
         said = zip(rows, messages, strict=True)
@@ -245,8 +253,9 @@ class Working:
         )
 
 
-NOT_YET: Final = "It is not known yet whether the payment settles."
+NOT_YET: Final = "The outcome of the payment is not known yet."
 _TWICE: Final[Verdict] = refused(
     OTHER_CONTENT,
-    "A message with this UETR came before, and said something else. The first one counts and may have settled: do not pay again, ask by pacs.028.",
+    "An earlier message with this UETR had different content and may have settled. Do not pay "
+    "again. Request its status with a pacs.028.",
 )

@@ -1,1 +1,1 @@
-"""What is about people: sealed under a key for each of them, found by marks, shown on request, and forgotten for good."""
+"""Personal data: encryption with a key per data subject, search, access requests and erasure."""

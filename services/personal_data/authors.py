@@ -1,6 +1,6 @@
-"""Pseudonyms for the users who write payee entries, notes and verdicts.
+"""Pseudonyms for the users who write payee entries, notes and fraud dispositions.
 
-The store holds `person:ID` in place of a token's subject. The subject is a mark in the key
+The store holds `person:ID` in place of a token's subject. The subject is an identifier in the key
 database, so erasing the user removes their name from every copy of the store.
 """
 
@@ -13,7 +13,7 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 
 ERASED_AUTHOR: Final = "(erased)"
 SUBJECT_MAX: Final = 160
-"""Characters of a subject that are kept."""
+"""Maximum length of a stored token subject, in characters."""
 PREFIX: Final = "person:"
 _PSEUDONYM: Final = re.compile(rf"([a-z]+:)?{PREFIX}([0-9a-f]{{32}})")
 _PRINCIPAL: Final = re.compile(r"([a-z]{1,16}:)?(.*)", re.DOTALL)

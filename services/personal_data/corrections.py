@@ -1,4 +1,4 @@
-"""Decides from a person's directory entries whether they are in fact several people.
+"""Determines from directory entries whether one data subject is in fact several people.
 
 A current entry always joins its identifiers. An ended entry joins only those identifiers that no
 other entry attributes to a different name. So a customer keeps a former account or IBAN, and an
@@ -15,16 +15,16 @@ from tallystick.services.personal_data.person_keys import unique_marks
 
 @dataclass(eq=False, slots=True)
 class Part:
-    """The unique marks and the names that the directory attributes to one person."""
+    """The unique identifiers and the names that the directory attributes to one person."""
 
     marks: set[str]
     names: set[str] = field(default_factory=set)
 
 
 def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
-    """Split a group's marks into people.
+    """Split a group's identifiers into one part per person.
 
-    The first part is that of the oldest entry. It also gets the marks that no entry names.
+    The first part is that of the oldest entry. It also gets the identifiers that no entry names.
     """
     entries = sorted((each for each in entries if marks_in(each, marks)), key=lambda each: each.id)
     part_of = {mark: Part({mark}) for entry in entries for mark in marks_in(entry, marks)}
@@ -45,20 +45,22 @@ def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
 
 
 def marks_in(entry: Entry, marks: Collection[str]) -> list[str]:
-    """Return those unique marks of an entry that are among `marks`, the primary one first."""
+    """Return those unique identifiers of an entry that are in `marks`, the primary one first."""
     own = unique_marks(entry.payee.marks)
     return [mark for mark in own if mark in marks]
 
 
 def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
-    """Return the entry's first mark whose part has the entry's name, if there is one."""
+    """Return the entry's first identifier that belongs to a person with the entry's name, or
+    None.
+    """
     name = name_mark(entry.payee.name)
     own = {mark for part in parts if name in part.names for mark in part.marks}
     return next(iter(marks_in(entry, own)), None)
 
 
 def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
-    """Return the equivalents of each name: the same IBAN and account under a new name is a rename."""
+    """Return each name's aliases. The same IBAN and account under a new name counts as a rename."""
     aliases = {name: {name} for name in (name_mark(each.payee.name) for each in entries)}
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:

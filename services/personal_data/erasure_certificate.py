@@ -1,7 +1,8 @@
-"""The certificate of an erasure: what was destroyed, when and after which duty, signed by the books and without a word about who it was.
+"""Signed certificates of erasure, which state what was destroyed and when, but not whose it was.
 
-A file of JSON: `erased`, whose canonical form (keys sorted, no spaces) is signed, the books' certificate, and the signature. The SHA-256 of
-the whole file is what the ledger keeps.
+A certificate is a JSON file with the statement (`erased`), the X.509 certificate of the books
+service, and its signature over the statement's canonical form (sorted keys, no spaces). The ledger
+records the SHA-256 of the whole file.
 """
 
 import json
@@ -23,29 +24,31 @@ FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Erased:
-    """What a certificate says."""
+    """The signed statement in an erasure certificate."""
 
     books: str
-    """Their name."""
+    """The name of the books service that performed the erasure."""
     network: str
-    """Hash of the genesis document, hex."""
+    """The genesis hash, in hex."""
     request: str
-    """The bank's own number for the request; empty if it gave none."""
+    """The bank's reference for the erasure request, or empty if it gave none."""
     erased_at: str
-    """ISO 8601, UTC."""
+    """The time of the erasure, in ISO 8601 and UTC."""
     keep_years: int
-    """The duty to keep, which was over."""
+    """The retention period that had ended."""
     keys: int
-    """How many keys were destroyed."""
+    """The number of destroyed keys."""
     records: dict[str, int]
-    """Kind of record → how many were deleted."""
+    """The number of deleted records, by kind."""
     format: int = FORMAT
     key_ids: Sequence[str] = ()
-    """The random ids of the destroyed keys, in hex. `books restore` repeats the erasure by them."""
+    """The random ids of the destroyed keys, in hex. `books restore` uses them to repeat the
+    erasure.
+    """
 
 
 def signed(erased: Erased, key_pem: bytes, certificate_pem: bytes) -> bytes:
-    """The file."""
+    """Sign an erasure statement and return the content of the certificate file."""
     said = asdict(erased)
     key: Any = load_pem_private_key(key_pem, None)
     match key:
@@ -57,7 +60,7 @@ def signed(erased: Erased, key_pem: bytes, certificate_pem: bytes) -> bytes:
             signature = key.sign(_canonical(said), padding.PKCS1v15(), SHA256())
         case _:
             raise OperationalError(
-                "the books' TLS key cannot sign: it is neither EC, Ed25519 nor RSA"
+                "cannot sign with the books service's TLS key: it must be an EC, Ed25519 or RSA key"
             )
     document = {
         "erased": said,
@@ -68,7 +71,12 @@ def signed(erased: Erased, key_pem: bytes, certificate_pem: bytes) -> bytes:
 
 
 def read(file: bytes) -> Erased:
-    """What a certificate says. `OperationalError` unless it was signed by the key of the X.509 certificate in it."""
+    """Verify an erasure certificate and return its statement.
+
+    Raises:
+        OperationalError: The file is malformed, or is not signed by the key of the X.509
+            certificate that it contains.
+    """
     try:
         document = json.loads(file)
         said, signature = document["erased"], b64decode(document["signature"])
@@ -84,7 +92,9 @@ def read(file: bytes) -> Erased:
                 raise InvalidSignature
         return Erased(**said)
     except (InvalidSignature, ValueError, KeyError, TypeError, AttributeError):
-        raise OperationalError("this is no certificate of an erasure, or it was changed") from None
+        raise OperationalError(
+            "the file is not a valid erasure certificate, or it has been modified"
+        ) from None
 
 
 def _canonical(said: dict[str, Any]) -> bytes:

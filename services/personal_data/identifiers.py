@@ -1,7 +1,11 @@
-"""Marks: by what a person is found. Each is one text, equal for everything that people type for the same thing.
+"""Normalized identifiers (marks) by which a data subject is found.
 
-account:HEX    an account on the ledger       iban:DE89…    an IBAN
-number:BIC/N   an account number at a bank    name:…        a name, which several people may have
+Different spellings of the same identifier give the same text:
+
+    account:HEX     a ledger account
+    iban:DE89…      an IBAN
+    number:BIC/N    an account number at a bank
+    name:…          a name, which several people may share
 """
 
 import re
@@ -11,15 +15,17 @@ from unicodedata import normalize
 from tallystick.network.wire.text_checks import plain
 
 NAME: Final = "name:"
-"""How marks begin that several people may have."""
+"""Prefix of a name identifier, which several people may share."""
 NUMBER_MARK: Final = "number:"
 ACCOUNT: Final = "account:"
 USER: Final = "user:"
-"""Prefix of the mark of a user of the books service: the subject of their token."""
+"""Prefix of the identifier of a user of the books service, followed by their token's subject."""
 ANYBODY: Final = "anybody:"
-"""Stands for whoever may be named in a copy that can be made again, such as a report. Its key goes with every erasure."""
+"""A pseudo-subject for reproducible records that may name anyone, such as reports. Every erasure
+destroys its key.
+"""
 HEAD_OFFICE: Final = "X" * 3
-"""How a BIC of 11 letters ends that names no branch."""
+"""The branch code of an 11-character BIC that denotes the head office."""
 _FOLDED_MAX: Final = 280
 
 
@@ -28,12 +34,14 @@ def account_mark(account: bytes) -> str:
 
 
 def iban_mark(iban: str) -> str:
-    """Of an IBAN as it is written anywhere: in groups, in small letters."""
+    """Return the identifier for an IBAN, ignoring case and spacing."""
     return f"iban:{_pressed(iban)}"
 
 
 def number_mark(bic: str, number: str) -> str:
-    """Of an account number at a bank. Whether a BIC names the head office by 8 letters or by 11 does not matter."""
+    """Return the identifier for an account number at a bank. A head office's BIC8 and BIC11
+    match.
+    """
     bank = _pressed(bic)
     return (
         f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_pressed(number)}"
@@ -41,17 +49,23 @@ def number_mark(bic: str, number: str) -> str:
 
 
 def name_mark(name: str) -> str:
-    """Of a name, whose case, width and spaces do not count."""
+    """Return the identifier for a name, ignoring case, character width and extra spaces."""
     return NAME + folded(name)
 
 
 def folded(text: str) -> str:
-    """The form in which names and references are compared: case, width, stray spaces and characters that nobody sees do not count."""
+    """Normalize text for comparison, ignoring case, width, extra spaces and invisible
+    characters.
+    """
     return " ".join(normalize("NFKC", plain(text)).casefold().split())[:_FOLDED_MAX]
 
 
 def marks_typed(text: str) -> list[str]:
-    """The marks that somebody may mean who types this: an account of the ledger, an IBAN, `BIC/number`, and always a name."""
+    """Return the identifiers that a search text could mean.
+
+    It is always treated as a name and a user, and may also be a ledger account, an IBAN or
+    `BIC/number`.
+    """
     found = [name_mark(text), USER + text.strip().removeprefix("token:")]
     pressed = _pressed(text)
     bank, slash, number = text.partition("/")
@@ -65,7 +79,7 @@ def marks_typed(text: str) -> list[str]:
 
 
 def number_typed(text: str) -> str:
-    """An account number without its bank, as it stands in marks; empty for what is none."""
+    """Return the text as a normalized account number, or "" if it contains no digit."""
     pressed = _pressed(text)
     return pressed if any(each.isdecimal() for each in pressed) else ""
 

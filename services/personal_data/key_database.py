@@ -1,7 +1,8 @@
-"""Where the keys lie: a database apart from the store, a SQLite file of this machine or PostgreSQL that several servers share.
+"""The key database: a local SQLite file or a shared PostgreSQL database, separate from the store.
 
-Backups of the store hold no key, so whoever is erased here is erased in all of them. Decided here: how little of an erased key stays on a
-disk. Not here: who has which key (`person_keys`), erasing somebody (`vault`).
+Backups of the store contain no keys, so destroying a key here erases its records in all of them.
+This module also removes the remains of deleted keys from disk. `person_keys` assigns keys to data
+subjects, and `vault` performs erasures.
 """
 
 import asyncio
@@ -31,10 +32,10 @@ from tallystick.services.personal_data.person_keys import BOOK, KEYS, PEOPLE, TO
 T = TypeVar("T")
 
 BUSY_S: Final = 10.0
-"""How long one waits for another to have written."""
+"""How long to wait for another writer."""
 CONNECTIONS: Final = 4
 NO_TABLE: Final = "42P01"
-"""PostgreSQL's SQLSTATE."""
+"""PostgreSQL's SQLSTATE for an undefined table."""
 LOCK_TIMEOUT: Final = "55P03"
 SNAPSHOT_WAIT_S: Final = 10.0
 """How long a scrub waits for older transactions to end."""
@@ -42,29 +43,33 @@ _POLL_S: Final = 0.05
 
 
 class Keys(Protocol):
-    """A key database. `OperationalError` says in one sentence what is wrong with it."""
+    """The interface of a key database. Failures raise `OperationalError` with a readable
+    message.
+    """
 
     where: str
-    """For people: the file, or the server without a password."""
+    """The location for display: the file path, or the server address without credentials."""
 
     def exists(self) -> bool:
-        """Whether there are keys here."""
+        """Return whether the key database has been created."""
         ...
 
     def make(self) -> None:
-        """Make the tables."""
+        """Create the tables."""
         ...
 
     def read(self, work: Callable[[Connection], T]) -> T:
-        """`work(connection)` on one snapshot."""
+        """Run `work(connection)` in a read transaction and return its result."""
         ...
 
     def write(self, work: Callable[[Connection], T]) -> T:
-        """`work(connection)` in one transaction, on the disk when it returns; no other writes meanwhile."""
+        """Run `work(connection)` in a durable transaction that excludes other writers."""
         ...
 
     def scrub(self) -> None:
-        """Remove what deleted rows have left behind, or raise `OperationalError`."""
+        """Remove the remains of deleted rows from the database's files, or raise
+        `OperationalError`.
+        """
         ...
 
     def check_scrub(self) -> None:
@@ -79,19 +84,21 @@ class Keys(Protocol):
 
 
 def open_keys(url: str, folder: Path) -> Keys:
-    """The key database of a URL; a SQLite file's path is relative to `folder`. Nothing is made yet."""
+    """Return the key database for a URL, without creating it. SQLite paths are relative to
+    `folder`.
+    """
     if url.startswith("sqlite:///"):
         return SqliteKeys(folder / url.removeprefix("sqlite:///"))
     if url.startswith(("postgresql://", "postgres://")):
         return PostgresKeys(url)
-    raise OperationalError("people_keys is sqlite:///FILE or postgresql://USER@HOST/NAME")
+    raise OperationalError("people_keys must be sqlite:///FILE or postgresql://USER@HOST/NAME")
 
 
 @contextmanager
 def _worded(
     sentence_of: Callable[[BaseException], str | None],
     where: str,
-    label: str = "the keys of people",
+    label: str = "the key database",
 ) -> Iterator[None]:
     try:
         yield
@@ -110,14 +117,19 @@ def _worded(
 
 
 class SqliteKeys:
-    """One file that only its owner reads. Its journal stays beside it, so that it can be overwritten; there is no write-ahead log."""
+    """A key database in a SQLite file that only its owner can read.
+
+    It uses a persistent rollback journal instead of a write-ahead log, so that the journal can be
+    overwritten.
+    """
 
     def __init__(self, path: Path) -> None:
         kind = network_file_system(path)
         if kind is not None:
             raise OperationalError(
-                f"{path} lies on a network file system ({kind}), where SQLite's files get damaged. Name a folder on a disk of this"
-                f' machine, or use PostgreSQL: people_keys = "postgresql://USER@HOST/NAME"'
+                f"{path} is on a network file system ({kind}), which can corrupt SQLite files. "
+                "Use a folder on a local disk, or use PostgreSQL: people_keys = "
+                '"postgresql://USER@HOST/NAME"'
             )
         self.path, self.where = path, str(path)
         self._reading = self._engine("BEGIN")
@@ -156,7 +168,7 @@ class SqliteKeys:
             try:
                 os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             except FileExistsError:
-                pass  # to open and close it here would end the locks that this process has on it
+                pass  # opening and closing it here would drop this process's locks on it
             except OSError as error:
                 raise OperationalError(f"{self.path}: {error.strerror}") from None
             with self._writing.begin() as connection:
@@ -169,7 +181,7 @@ class SqliteKeys:
         return self._run(self._writing, work)
 
     def _run(self, engine: Engine, work: Callable[[Connection], T]) -> T:
-        if not self.exists():  # SQLite would make the file
+        if not self.exists():  # SQLite would create the file
             raise OperationalError(missing(self.where))
         with _worded(sqlite_error_message, self.where), engine.begin() as connection:
             return work(connection)
@@ -204,7 +216,7 @@ class SqliteKeys:
             return False
 
     def check_scrub(self) -> None:
-        """A process that can write the file can also scrub it."""
+        """Do nothing: a process that can write the file can also scrub it."""
 
     def copy_to(self, path: Path) -> None:
         with _worded(sqlite_error_message, self.where), self._reading.connect() as connection:
@@ -217,13 +229,16 @@ class SqliteKeys:
 
 
 class PostgresKeys:
-    """A server. Its connections live in a thread of their own, so that a `Vault` is asked from any thread, and from a coroutine's work on
-    another database, which then waits without holding up the others."""
+    """A key database on a PostgreSQL server.
 
-    def __init__(self, url: str, label: str = "the keys of people") -> None:
-        """`label` names the database in error messages."""
+    Its connections run in a dedicated thread. A `Vault` can therefore be used from any thread, and
+    from a coroutine's transaction on another database without blocking that event loop.
+    """
+
+    def __init__(self, url: str, label: str = "the key database") -> None:
+        """Start the connection thread. `label` names the database in error messages."""
         self._label = label
-        options_of(url)  # whatever is wrong with them is said at the start
+        options_of(url)  # report invalid options at startup
         self.where = url.partition("?")[0].rpartition("@")[2]
         own = {"application_name": "tallystick people"}
 
@@ -277,8 +292,8 @@ class PostgresKeys:
         while found := self._run(lambda connection: postgres_scrub.blockers(connection, horizon)):
             if time.monotonic() >= deadline_s:
                 raise OperationalError(
-                    f"{found[0]} keeps deleted keys in the files of the key database"
-                    f" ({self.where}); end it and try again"
+                    f"{found[0]} prevents deleted keys from being removed from the files of "
+                    f"the key database ({self.where}); end it and try again"
                 )
             time.sleep(_POLL_S)
 
@@ -308,7 +323,7 @@ class PostgresKeys:
 
         with _worded(postgres_error_message, self.where, self._label):
             future = asyncio.run_coroutine_threadsafe(run(), self._loop)
-            if in_greenlet():  # work on another database, in a loop that goes on meanwhile
+            if in_greenlet():  # called in another database's transaction; do not block its loop
                 return await_only(asyncio.wrap_future(future))
             return future.result()
 
@@ -328,7 +343,7 @@ def store_secret(url: str, folder: Path) -> bytes | None:
             exists = inspect(connection).has_table("people_keys_of")
             return connection.scalar(text(query)) if exists else None
 
-        with closing(PostgresKeys(url, "the books' database")) as server:
+        with closing(PostgresKeys(url, "the books database")) as server:
             return server.read(read)
     path = folder / url.removeprefix("sqlite:///")
     if not path.exists():

@@ -1,4 +1,7 @@
-"""Where the keys of people lie, as the books' configuration says. Needs no database library: whoever installs a service asks as well."""
+"""Determines the location of the key database from the books service's configuration.
+
+This module imports no database library, because the service installer uses it too.
+"""
 
 from pathlib import Path
 from typing import Final, Protocol
@@ -7,7 +10,7 @@ FILE: Final = "people-keys.sqlite"
 
 
 class Settings(Protocol):
-    """What is read of the books' configuration."""
+    """The settings of the books service that determine where the key database is."""
 
     @property
     def people_keys(self) -> str: ...
@@ -17,8 +20,11 @@ class Settings(Protocol):
 
 
 def keys_url(config: Settings) -> str:
-    """The URL of the key database. Unless the configuration says it, it is where the store is: there the books may write, and all its servers
-    find it."""
+    """Return the URL of the key database.
+
+    By default it is stored alongside the store, where the books service has write access and all of
+    its servers can reach it.
+    """
     if config.people_keys:
         return config.people_keys
     file = config.database.removeprefix("sqlite:///")

@@ -78,8 +78,8 @@ def merge(keys: Keys, backup: Connection) -> None:
 
 def _merge_people(target: Connection, backup: Connection) -> None:
     erased = set(target.scalars(select(ERASURES.c.person)))
-    # An outdated key database may still have the marks of erased ids. They must not displace those
-    # of a customer who has returned. The erasure log has what `repair` needs of them.
+    # An outdated key database may still have the identifiers of erased ids. They must not displace
+    # those of a customer who has returned. The erasure log has what `repair` needs of them.
     for table in (MARKS, NAMES):
         target.execute(delete(table).where(table.c.person.in_(select(ERASURES.c.person))))
     present = set(target.scalars(select(PEOPLE.c.id)))
@@ -100,7 +100,7 @@ def _merge_people(target: Connection, backup: Connection) -> None:
     ids_added = {row["id"] for row in added}
     marks = [row for row in _rows(backup, MARKS) if row["person"] in ids_added]
     for row in _insert_missing(target, MARKS, marks):
-        # The mark was given a second key while the first was lost. Both are the same person's.
+        # The identifier got a second key while the first was lost. Both belong to the same person.
         other = target.scalar(select(MARKS.c.person).where(MARKS.c.token == row["token"]))
         group = target.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == other))
         joining = PEOPLE.c.id.in_(person_keys.ids_of(target, row["person"]))

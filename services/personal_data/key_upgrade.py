@@ -79,7 +79,7 @@ def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
         initialize(connection)
     elif row.format > FORMAT:
         raise OperationalError(
-            f"the keys of people ({where}) are of a newer release: start that one"
+            f"the key database ({where}) was written by a newer release; run that release"
         )
     elif row.format == 1 and secret in (None, row.name):
         _upgrade(connection, bytes(row.name))
@@ -89,8 +89,8 @@ def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
         return unsaved[0] if unsaved else _add_store(connection, urandom(person_keys.ID_BYTES))
     if MarkCipher(secret).fingerprint not in {each.fingerprint for each in stores}:
         raise OperationalError(
-            f"the keys of people at {where} belong to other books: put back those that belong to"
-            " these. What is sealed opens with no other"
+            f"the key database at {where} belongs to another store; restore this store's own "
+            "key database, because no other can decrypt its records"
         )
     return secret
 
@@ -115,9 +115,9 @@ def initialize(connection: Connection) -> None:
 def missing(where: str) -> str:
     """Return the error message for a key database that does not exist."""
     return (
-        f"there are no keys of people at {where}. If the books have run before, put back the key"
-        " database that belongs to them (`tallystick books restore`): what is sealed opens with no"
-        " other. If they have not, start them with `tallystick books run`"
+        f"there is no key database at {where}. If the books service has run before, restore "
+        "its key database (`tallystick books restore`), because no other can decrypt its "
+        "records. Otherwise, start it with `tallystick books run`"
     )
 
 

@@ -1,10 +1,11 @@
-"""A bank's directory of payees: which ledger account a name, an IBAN, or a number at another bank stands for.
+"""A bank's payee directory, which maps names, IBANs and account numbers to ledger accounts.
 
-    account_for(connection, vault, bank, iban="DE89 3704 …")        # whom that pays, or None
+    account_for(connection, vault, bank, iban="DE89 3704 …")  # the ledger account, or None
 
-Each bank has a directory of its own. An entry is never edited: what replaces it ends it, so each change says who made it and when. Entries
-are sealed, and found by tokens of their marks. Decided here: what nobody else may have beside a payee. Not here: who may read and change it
-(`services.books.api.payees`), and spellings (`payee_entry`).
+Each bank has a separate directory. Entries are never edited, only ended and replaced, so every
+change has an author and a time. They are encrypted, and found by search tokens of their
+identifiers. This module enforces which identifiers must be unique. Access control is in
+`services.books.api.payees`, and normalization in `payee_entry`.
 """
 
 from collections import defaultdict
@@ -43,11 +44,11 @@ from tallystick.services.personal_data.tables import NUMBER, STORE, link, relink
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 KIND: Final = "payee"
-"""Of the links that say whom an entry is about."""
+"""The record kind of the links between entries and their data subjects."""
 TOGETHER_MAX: Final = 10_000
-"""Payees in one change."""
+"""Maximum number of payees in one change."""
 WRONG_MAX: Final = 1_000
-"""Faults that are told of one change."""
+"""Maximum number of conflicts reported for one change."""
 LISTED_MAX: Final = 200
 
 PAYEES: Final = Table(
@@ -62,7 +63,12 @@ PAYEES: Final = Table(
     Column("ended_by", String(160)),
     Column("ended_ms", NUMBER),
 )
-"""`id`: the time in 6 bytes and 10 random ones, so that the newest is the last. `owner`: the bank whose directory it is. `ended_ms` NULL: it holds."""
+"""Directory entries.
+
+- `id`: 6 bytes of time and 10 random bytes, so that entries sort by age.
+- `owner`: the bank whose directory contains the entry.
+- `ended_ms`: NULL while the entry is current.
+"""
 Index("payees_of", PAYEES.c.owner, PAYEES.c.id)
 
 PAYEE_MARKS: Final = Table(
@@ -71,13 +77,13 @@ PAYEE_MARKS: Final = Table(
     Column("token", LargeBinary, primary_key=True),
     Column("payee", LargeBinary, primary_key=True),
 )
-"""By what an entry is found: see `Vault.tokens`."""
+"""The search tokens of each entry. See `Vault.tokens`."""
 Index("payee_marks_of", PAYEE_MARKS.c.payee)
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A payee in the directory, and who has put him there."""
+    """A payee in the directory, with the author and time of the change that added or ended it."""
 
     id: bytes
     payee: Payee
@@ -85,28 +91,28 @@ class Entry:
     added_ms: int
     ended_by: str | None = None
     ended_ms: int | None = None
-    """None: it holds."""
+    """When the entry was replaced or removed, or None while it is current."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wrong:
-    """Why a payee cannot be added."""
+    """A conflict that prevents a payee from being added."""
 
     place: int
-    """Which of the payees that were to be added, counted from 0."""
+    """The zero-based index of the payee in the request."""
     field: str
     sentence: str
 
 
 @dataclass(frozen=True, slots=True)
 class Added:
-    """What came of adding payees. With any in `wrong`, nothing was changed."""
+    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
 
     added: int = 0
     known: int = 0
-    """Were in the directory already, just so."""
+    """The number of payees that were already in the directory with the same data."""
     replaced: int = 0
-    """Earlier entries that ended."""
+    """The number of earlier entries that were replaced."""
     wrong: tuple[Wrong, ...] = ()
 
 
@@ -119,15 +125,21 @@ def account_for(
     bic: str | None = None,
     number: str | None = None,
 ) -> AccountId | None:
-    """The ledger account that this bank's directory has for an IBAN, for a number at the bank with this BIC, or for a BIC alone: that bank's
-    own account. None if it has none, or more than one. `bic` may also be a clearing system's number, as in `USABA/021000021`. An IBAN is
-    looked up by itself, whatever stands beside it, and never taken for its bank."""
+    """Look up the ledger account for an IBAN, or for a BIC and account number, in a bank's
+    directory.
+
+    A BIC alone gives that bank's root account. `bic` may also be a clearing system member id, such
+    as `USABA/021000021`. An IBAN takes precedence over the other arguments, and never falls back to
+    its bank's account. Returns None unless exactly one account matches.
+    """
     mark = mark_for(iban, bic, number)
     return None if mark is None else accounts_for(connection, vault, bank, [mark]).get(mark)
 
 
 def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | None:
-    """Return the mark by which `account_for` looks these up; None if they name no account."""
+    """Return the identifier that `account_for` looks up, or None if the arguments name no
+    account.
+    """
     if iban:
         return iban_mark(iban)
     if bic:
@@ -138,7 +150,9 @@ def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | Non
 def accounts_for(
     connection: Connection, vault: Vault, bank: int, marks: Collection[str]
 ) -> dict[str, AccountId]:
-    """Return the ledger account of each mark that leads to exactly one in this bank's directory."""
+    """Return the ledger account of each identifier that matches exactly one in a bank's
+    directory.
+    """
     return {
         mark: entries[0].payee.account
         for mark, entries in find(connection, vault, bank, marks).items()
@@ -154,8 +168,11 @@ def find(
     *,
     ended: bool = False,
 ) -> Mapping[str, Sequence[Entry]]:
-    """The entries of a bank's directory that have each of these marks, the newest first; nothing for a mark that none has. `ended`: also
-    those that hold no more."""
+    """Return a bank's directory entries for each identifier, newest first.
+
+    Identifiers without entries are omitted. With `ended`, replaced and removed entries are
+    included.
+    """
     sought = {token: mark for mark in marks for token in vault.tokens(mark, _purpose(bank))}
     if not sought:
         return {}
@@ -175,7 +192,10 @@ def find(
     by_mark: dict[str, list[Entry]] = defaultdict(list)
     for entry in _opened(vault, sorted(rows.values(), key=lambda row: row.id, reverse=True)):
         for mark in found[entry.id]:
-            invariant(mark in entry.payee.marks, "an entry was found by a mark that it has not")
+            invariant(
+                mark in entry.payee.marks,
+                "a search token matched an entry that does not have the identifier",
+            )
             by_mark[mark].append(entry)
     return by_mark
 
@@ -183,8 +203,11 @@ def find(
 def names_of(
     connection: Connection, vault: Vault, bank: int, accounts: Iterable[bytes]
 ) -> dict[bytes, str]:
-    """What a bank calls whoever is paid at these accounts, those that it knows. An account that nobody has now goes by its last name, since
-    earlier payments went to him; where several are paid at one account, each may be meant."""
+    """Return the payee names that a bank's directory has for these ledger accounts.
+
+    An account without a current entry gets its most recent name, since earlier payments went to
+    that payee. An account with several payees gets a text that covers them all.
+    """
     marks = {account_mark(account): account for account in accounts}
     found = find(connection, vault, bank, marks, ended=True)
     names = {}
@@ -209,7 +232,10 @@ def listed(
     limit: int = LISTED_MAX,
     ended: bool = False,
 ) -> list[Entry]:
-    """A bank's directory, the newest entries first, those before an id if one is named. `ended`: also what holds no more."""
+    """List a bank's directory entries, newest first, starting below the id `before` if it is given.
+
+    With `ended`, replaced and removed entries are included.
+    """
     statement = select(PAYEES).where(PAYEES.c.owner == bank).order_by(PAYEES.c.id.desc())
     if before is not None:
         statement = statement.where(PAYEES.c.id < before)
@@ -230,11 +256,19 @@ def add(
     replace: bool = False,
     check: bool = False,
 ) -> Added:
-    """Put these payees into a bank's directory, all of them or, if anybody is in the way, none. `replace` ends whoever is in the way;
-    `check` only says what would come of it.
-    `shared`: accounts that are paid for several people, as a bank's own is, and so tell nobody who somebody is."""
+    """Add payees to a bank's directory. If any of them has a conflict, none is added.
+
+    Args:
+        shared: Accounts that receive payments for several people, such as a bank's root account.
+            They do not identify a person.
+        replace: End conflicting entries instead of reporting them.
+        check: Report the result without changing anything.
+    """
     if len(payees) > TOGETHER_MAX:
-        raise Refused(RejectReason.BAD_FIELD, f"at most {TOGETHER_MAX} payees at once")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"too many payees: at most {TOGETHER_MAX} can be added in one request",
+        )
     plan = _plan(connection, vault, bank, payees)
     if plan.twice or (plan.taken and not replace):
         return Added(wrong=(*plan.twice, *plan.taken)[:WRONG_MAX])
@@ -259,17 +293,19 @@ def add(
 
 
 def remove(connection: Connection, bank: int, id_: bytes, author: str, now_ms: int) -> None:
-    """End an entry of a bank's directory. `Refused(NOT_FOUND)` if it has none with this id."""
+    """End a current entry of a bank's directory, or raise `Refused` (NOT_FOUND) if there is
+    none.
+    """
     mine = select(PAYEES.c.id).where(
         PAYEES.c.id == id_, PAYEES.c.owner == bank, PAYEES.c.ended_ms.is_(None)
     )
     if connection.execute(mine).first() is None:
-        raise Refused(RejectReason.NOT_FOUND, "Your directory has no such payee.")
+        raise Refused(RejectReason.NOT_FOUND, "This payee is not in your directory.")
     _end(connection, {id_}, author, now_ms)
 
 
 def entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[Entry]:
-    """The entries of these ids, of whichever directory, without those of people who have been erased."""
+    """Return the entries with these ids from any bank's directory, omitting erased ones."""
     return [
         entry
         for some in batched(ids)
@@ -291,7 +327,7 @@ def move(connection: Connection, vault: Vault, entry: Entry, person: PersonId) -
 
 
 class _Sealed(msgspec.Struct, array_like=True, frozen=True):
-    """What is sealed of a payee."""
+    """The plaintext of an encrypted directory entry."""
 
     name: str
     account: bytes
@@ -301,7 +337,7 @@ class _Sealed(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Payees:
-    """A payee as bytes."""
+    """Encodes and decodes payees as MessagePack."""
 
     _decoder = msgspec.msgpack.Decoder(_Sealed)
 
@@ -318,12 +354,14 @@ _PAYEE: Final = _Payees()
 
 
 def _purpose(bank: int, id_: bytes = b"") -> str:
-    """Binds tokens to a bank's directory, and what is sealed to its row there."""
+    """Return the context that binds search tokens to a bank's directory and ciphertext to its
+    row.
+    """
     return f"{KIND}/{bank}/{id_.hex()}"
 
 
 def _opened(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
-    """The entries in these rows, without those of people who have been erased."""
+    """Decrypt rows into entries, omitting those whose data subject has been erased."""
     opened = vault.open_many(
         ([row.person], row.sealed, _purpose(row.owner, row.id)) for row in rows
     )
@@ -344,15 +382,15 @@ def _opened(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """What adding some payees comes to."""
+    """The changes and conflicts that would result from adding a list of payees."""
 
     new: Sequence[Payee]
     ending: Collection[bytes]
-    """Entries that are in the way."""
+    """The ids of existing entries that conflict with the new payees."""
     taken: Sequence[Wrong]
-    """The same, said of those who cannot be added beside them."""
+    """The same conflicts, reported for the new payees."""
     twice: Sequence[Wrong]
-    """Payees that are in each other's way, which nobody can replace."""
+    """Conflicts that replacing cannot resolve, such as duplicates within the list."""
 
 
 def _plan(connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee]) -> _Plan:
@@ -372,10 +410,13 @@ def _plan(connection: Connection, vault: Vault, bank: int, payees: Sequence[Paye
         for mark in payee.own_marks or (name_mark(payee.name),):
             field, in_the_way = mark.partition(":")[0], there.get(mark, ())
             if (other := said.setdefault(mark, payee)) is not payee:
-                sentence = f"stands twice, also for {other.name} at {other.account.hex()}"
+                sentence = f"appears twice, also for {other.name} at {other.account.hex()}"
                 twice.append(Wrong(place, field, sentence))
             elif len(in_the_way) > 1:
-                sentence = f"{len(in_the_way)} payees have it already: add an IBAN, or remove those"
+                sentence = (
+                    f"is already used by {len(in_the_way)} payees; add an IBAN, or remove those "
+                    "entries"
+                )
                 twice.append(Wrong(place, field, sentence))
             elif in_the_way:
                 ending.add(in_the_way[0].id)
@@ -384,12 +425,15 @@ def _plan(connection: Connection, vault: Vault, bank: int, payees: Sequence[Paye
 
 
 def _is_said(payee: Payee, known: Payee) -> bool:
-    """Whether the directory says all that of a payee already."""
+    """Return whether an existing entry already contains all of a payee's data."""
     return payee == known or (not payee.own_marks and payee.account == known.account)
 
 
 def _has_it(other: Payee) -> str:
-    return f"is in the directory already, for {other.name} at {other.account.hex()}: replace that entry, or remove it first"
+    return (
+        f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
+        "entry, or remove it first"
+    )
 
 
 def _end(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int) -> None:
@@ -402,7 +446,7 @@ def _end(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int)
 def mark(
     connection: Connection, vault: Vault, bank: int, payees: Iterable[tuple[bytes, Payee]]
 ) -> None:
-    """Write by what these entries are found, with the vault's newest secret."""
+    """Write the search tokens of these entries, using the vault's newest secret."""
     purpose = _purpose(bank)
     rows = [
         {"token": vault.tokens(mark, purpose)[0], "payee": id_}
@@ -413,6 +457,6 @@ def mark(
 
 
 def _person_marks(payee: Payee, shared: Collection[bytes]) -> tuple[str, ...]:
-    """By what a payee is known as a person. An account that is paid for several people would make one of them all."""
+    """Return the identifiers of a payee's data subject, omitting an account that several share."""
     account = () if payee.account in shared else (account_mark(payee.account),)
     return (name_mark(payee.name), *payee.own_marks, *account)

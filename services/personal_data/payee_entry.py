@@ -1,6 +1,7 @@
-"""A payee as a bank's directory has him, and the texts that name him: a name, an IBAN, or his bank and his number there.
+"""The `Payee` record, and the parsing of names, IBANs and account numbers that refer to a payee.
 
-Decided here: which spellings are the same. Not here: who is in the directory (`payee_directory`), and whose account it is.
+This module defines which spellings are equivalent. `payee_directory` stores the entries. Account
+ownership is not checked here.
 """
 
 import re
@@ -22,12 +23,12 @@ from tallystick.services.personal_data.identifiers import (
 )
 
 NAME_MAX: Final = 140
-"""Characters of a name: what a payment message of ISO 20022 has room for."""
+"""Maximum length of a name, in characters, as in ISO 20022 payment messages."""
 NUMBER_MAX: Final = 34
-"""Characters of an account's number, as there."""
+"""Maximum length of an account number, in characters, as in ISO 20022."""
 BIC_MAX: Final = 11
 TEXT_MAX: Final = 256
-"""Characters of a text that may name a payee."""
+"""Maximum length of a search text for a payee, in characters."""
 
 _IBAN: Final = re.compile(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{1,30}")
 _BIC: Final = r"[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}(?:[A-Z0-9]{3})?"
@@ -38,24 +39,24 @@ _AT_BANK: Final = re.compile(rf"({_MEMBER}|{_BIC})(?:\s*[/,;:]\s*|\s+)(\S.*)")
 
 @dataclass(frozen=True, slots=True)
 class Payee:
-    """Somebody who is paid at a ledger account. `payee_of` makes one of what people type."""
+    """A named payee and their ledger account. Use `payee_of` to create one from user input."""
 
     name: str
     account: AccountId
     iban: str = ""
     bic: str = ""
-    """His bank: its BIC, or its number in a clearing system, as in `USABA/021000021`."""
+    """The payee's bank, as a BIC or a clearing system member id such as `USABA/021000021`."""
     number: str = ""
-    """Of his account there, if it has no IBAN."""
+    """The account number at that bank, for an account without an IBAN."""
 
     @property
     def is_bank(self) -> bool:
-        """Whether this is a bank's own account, which a BIC alone leads to."""
+        """Whether the entry represents a bank itself, and is found by the BIC alone."""
         return bool(self.bic) and not self.iban and not self.number
 
     @property
     def own_marks(self) -> tuple[str, ...]:
-        """What nobody else in a directory may have."""
+        """The identifiers that must be unique within a directory."""
         if self.is_bank:
             return (bank_mark(self.bic),)
         marks = [iban_mark(self.iban)] if self.iban else []
@@ -63,35 +64,39 @@ class Payee:
 
     @property
     def marks(self) -> tuple[str, ...]:
-        """Everything that he is found by."""
+        """All identifiers by which the payee can be found."""
         return (name_mark(self.name), *self.own_marks, account_mark(self.account))
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What a text may name."""
+    """The possible interpretations of a search text for a payee."""
 
     marks: tuple[str, ...]
     fault: str
-    """What is wrong with it if nobody is found: such as wrong check digits. Empty: nothing that one can see."""
+    """A likely mistake, such as wrong check digits, to report if nothing matches. May be empty."""
 
 
 def payee_of(
     name: str, account: AccountId, iban: str = "", bic: str = "", number: str = ""
 ) -> Payee:
-    """The payee that somebody typed. `Refused(BAD_FIELD)` says why not; its facts `field` and `sentence` say so apart."""
+    """Validate and normalize user input into a `Payee`.
+
+    Raises:
+        Refused: BAD_FIELD, with the invalid `field` and the message (`sentence`) as data.
+    """
     name = plain(name)
     if not name or len(name) > NAME_MAX or not is_printable(name):
-        raise _refused("name", f"it has 1 to {NAME_MAX} characters that show")
+        raise _refused("name", f"must be 1 to {NAME_MAX} printable characters")
     if holds_card_number(name):
-        raise _refused("name", "it holds the number of a payment card, which is not kept here")
+        raise _refused("name", "must not contain a payment card number")
     iban, bic, number = compact(iban), bank_code(bic), plain(number)
     if iban and (fault := _iban_fault(iban)):
         raise _refused("iban", f"{iban} {fault}")
     if bic and (fault := _bank_fault(bic)):
         raise _refused("bic", f"{bic} {fault}")
     if number and not bic:
-        raise _refused("number", "the BIC of the bank is missing, without which it says nothing")
+        raise _refused("number", "an account number requires the BIC of its bank")
     if len(number) > NUMBER_MAX or (number and not _bare(number)):
         raise _refused(
             "number", f"{number!r} is not an account number of 1 to {NUMBER_MAX} characters"
@@ -100,7 +105,9 @@ def payee_of(
 
 
 def reading_of(text: str) -> Reading:
-    """Everything that a text may mean. A name can look like a BIC, so no reading excludes another one."""
+    """Return all identifiers that a search text could mean. A name can look like a BIC, for
+    example.
+    """
     text = plain(text[:TEXT_MAX])
     marks, fault = [name_mark(text)], ""
     if _IBAN.fullmatch(iban := compact(text)):
@@ -115,19 +122,19 @@ def reading_of(text: str) -> Reading:
 
 
 def compact(text: str) -> str:
-    """An IBAN as machines write it: `IBAN de89 3704…` becomes `DE893704…`."""
+    """Convert an IBAN to its electronic format: `IBAN de89 3704…` becomes `DE893704…`."""
     return "".join(plain(text).upper().split()).removeprefix("IBAN").removeprefix(":")
 
 
 def bank_code(text: str) -> str:
-    """A bank's code in capitals; of a BIC without the ending that means its head office."""
+    """Normalize a bank code to upper case, and remove the head office suffix from a BIC."""
     code = "".join(plain(text).upper().split())
     is_long = len(code) == BIC_MAX and "/" not in code
     return code.removesuffix(HEAD_OFFICE) if is_long else code
 
 
 def bank_mark(bic: str) -> str:
-    """Of a bank itself, whose own account its BIC leads to."""
+    """Return the identifier of a bank itself, which maps its BIC to its root account."""
     return f"bank:{bank_code(bic)}"
 
 
@@ -145,7 +152,10 @@ def _iban_fault(iban: str) -> str | None:
 
 def _bank_fault(code: str) -> str | None:
     if not _BANK.fullmatch(code):
-        return "is neither a BIC, such as DEUTDEFF, nor a clearing system's number, such as USABA/021000021"
+        return (
+            "is neither a BIC, such as DEUTDEFF, nor a clearing system member id, such as "
+            "USABA/021000021"
+        )
     return None if "/" in code else bic_fault(code)
 
 

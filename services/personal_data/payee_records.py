@@ -1,4 +1,4 @@
-"""What a directory of payees says of one person, for whoever asks about himself, and how he is taken out of it for good."""
+"""Lists, erases and re-indexes a data subject's entries in the payee directory."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -20,7 +20,7 @@ from tallystick.services.personal_data.tables import linked, unlink
 from tallystick.services.personal_data.vault import Vault
 
 RENEWED: Final = 1_000
-"""Entries whose tokens are written anew in one transaction."""
+"""Number of entries whose search tokens are rewritten per transaction."""
 
 
 def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:

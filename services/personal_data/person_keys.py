@@ -35,7 +35,7 @@ T = TypeVar("T")
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
 TOGETHER_MAX: Final = 1_000
-"""Values in one condition."""
+"""Maximum number of values in one SQL condition."""
 
 KEYS: Final = MetaData()
 BOOK: Final = Table(
@@ -120,7 +120,9 @@ class _Owner(NamedTuple):
 def known(
     connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
 ) -> list[bytes | None]:
-    """Return the id of the primary mark of each set, or None where the set adds anything new."""
+    """Return the primary identifier's id for each set of identifiers, or None if any part is
+    new.
+    """
     unique = [unique_marks(marks) for marks in each]
     owner = _owners(connection, cipher, {mark for own in unique for mark in own})
     ids: list[bytes | None] = []
@@ -167,7 +169,7 @@ def note(connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str
 
 
 def unique_marks(marks: Sequence[str]) -> list[str]:
-    """Return the marks that identify a person, the primary one first.
+    """Return the identifiers that are unique to a person, the primary one first.
 
     An IBAN or an account number precedes a ledger account. A name counts only if it is alone.
     """
@@ -176,19 +178,19 @@ def unique_marks(marks: Sequence[str]) -> list[str]:
 
 
 def mark_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
-    """Return the row of `MARKS` for a mark."""
+    """Build the `MARKS` row for a unique identifier."""
     is_number = mark.startswith(NUMBER_MARK)
     number = cipher.token("/" + mark.rpartition("/")[2]) if is_number else None
     return name_row(cipher, mark, person) | {"number": number}
 
 
 def name_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
-    """Return the row of `NAMES` for a name mark."""
+    """Build the `NAMES` row for a name."""
     return {"token": cipher.token(mark), "person": person, "sealed": cipher.encrypt(mark)}
 
 
 def found(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
-    """Return the groups that have this mark; several may have the same name."""
+    """Return the groups that have this identifier. Several groups may share a name."""
     token = cipher.token(mark)
     return sorted(
         {
@@ -212,7 +214,7 @@ def with_number(connection: Connection, cipher: MarkCipher, number: str) -> list
 def marks_by_id(
     connection: Connection, cipher: MarkCipher, people: Iterable[bytes], table: Table = MARKS
 ) -> list[tuple[bytes, str]]:
-    """Return (id, mark) for each row that these ids have in `MARKS` or `NAMES`."""
+    """Return (id, identifier) for each row that these ids have in `MARKS` or `NAMES`."""
     return [
         (row.person, cipher.decrypt(row.sealed))
         for some in batched(people)
@@ -221,7 +223,7 @@ def marks_by_id(
 
 
 def marks_of(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> list[str]:
-    """Return all marks of these ids, including names."""
+    """Return all identifiers of these ids, including names."""
     tables = (MARKS, NAMES)
     return sorted(
         {mark for table in tables for _, mark in marks_by_id(connection, cipher, people, table)}
@@ -246,7 +248,7 @@ def keys_of(connection: Connection, people: Iterable[bytes]) -> dict[bytes, byte
 
 
 def batched(values: Iterable[T]) -> Iterator[list[T]]:
-    """Yield batches that every database accepts in one condition."""
+    """Split values into batches that are small enough for one SQL condition in any database."""
     rest = iter(values)
     while some := list(islice(rest, TOGETHER_MAX)):
         yield some
@@ -271,9 +273,9 @@ def remove_names(
 def split_shared_keys(
     connection: Connection, cipher: MarkCipher, person: bytes
 ) -> dict[str, bytes]:
-    """Give each mark of a group its own id, and return the id of each mark.
+    """Give each identifier of a group a separate id, and return the ids by identifier.
 
-    Only ids of format 1 have several marks. Such an id stays in the group, without any mark.
+    Only ids of format 1 have several identifiers. Such an id stays in the group, without any.
     """
     marks = marks_by_id(connection, cipher, ids_of(connection, person))
     count = Counter(id_ for id_, _ in marks)
@@ -294,7 +296,7 @@ def split_shared_keys(
 
 
 def regroup(connection: Connection, groups: Iterable[Collection[bytes]]) -> None:
-    """Make each of these sets of ids one person."""
+    """Regroup ids so that each of these sets is one person."""
     for ids in filter(None, groups):
         connection.execute(update(PEOPLE).where(PEOPLE.c.id.in_(ids)).values(one=min(ids)))
 
@@ -315,7 +317,9 @@ def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[by
 
 
 def erase(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> int:
-    """Log and destroy these ids with their keys, marks and holds. Return the number of keys."""
+    """Log and destroy these ids with their keys, identifiers and holds, and return the key
+    count.
+    """
     log_erasures(connection, cipher, people)
     destroyed = 0
     for some in batched(people):

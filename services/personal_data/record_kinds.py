@@ -1,7 +1,8 @@
-"""What is known about somebody, of every kind: how it is shown to him, erased, and found again under new secrets.
+"""The interface through which each kind of personal record is listed, erased and re-indexed.
 
-Each kind of record that the store keeps is one `Kind`, made where its table is; `tallystick people` joins them all. A kind whose rows name
-no account finds them by `store.link` and `store.linked`.
+Each kind of record in the store defines one `Kind` next to its table, and `tallystick people`
+combines them. Kinds whose rows contain no account are found through `tables.link` and
+`tables.linked`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -18,14 +19,14 @@ SAMPLE: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class Somebody:
-    """One person: all ids that stand for him, and all marks by which he is found (`marks`)."""
+    """A data subject, with all of their ids and identifiers (`marks`)."""
 
     ids: tuple[PersonId, ...]
     marks: tuple[str, ...]
 
     @property
     def accounts(self) -> tuple[bytes, ...]:
-        """His accounts on the ledger."""
+        """The data subject's ledger accounts."""
         found = (mark.partition("account:") for mark in self.marks)
         return tuple(
             bytes.fromhex(account) for before, kind, account in found if kind and not before
@@ -34,12 +35,14 @@ class Somebody:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One thing that is known about somebody."""
+    """One record about a data subject, as shown in response to an access request."""
 
     when_ms: int
-    """When it was written or happened: from the last one on counts the duty to keep."""
+    """When the record was written or the event occurred. The retention period starts at the latest
+    one.
+    """
     says: Mapping[str, str]
-    """Field → text, as he gets it."""
+    """The record's fields and their values, for display."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,30 +51,32 @@ class Separation:
 
     ids: frozenset[PersonId]
     owners: Mapping[str, PersonId]
-    """The id of each of the group's unique marks."""
+    """The id of each of the group's unique identifiers."""
 
 
 After: TypeAlias = tuple[bytes | int | str, ...]
-"""The key of the row that was done last."""
+"""A cursor: the key of the last row that was processed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of record. Its functions get the store's connection, in one transaction each."""
+    """The operations on one kind of personal record. Each call runs in one store transaction."""
 
     name: str
-    """For people, of several: `references`."""
+    """The plural display name, such as `references`."""
     about: Callable[[Connection, Vault, Somebody], Iterable[Record]]
-    """What is known about him, the oldest first."""
+    """Return the records about a data subject, oldest first."""
     erase: Callable[[Connection, Somebody], int]
-    """Delete the rows that are about him, also those that concern others as well. Their number."""
+    """Delete a data subject's rows, including those shared with others, and return their count."""
     renew: Callable[[Connection, Vault, After | None], After | None] | None = None
-    """Write the newest tokens (`Vault.tokens`) beside the next 1,000 rows or so, and return where to go on; None at the end. For a kind whose
-    table has no tokens: None."""
+    """Rewrite the search tokens (`Vault.tokens`) of about 1,000 rows, and return the next cursor,
+    or None at the end. Not set for kinds without tokens.
+    """
     shared: Callable[[Connection, Vault, Somebody, Somebody], int] | None = None
-    """Count the records that erasing the first person would take from the second. Not needed for
-    records that are linked (`store.link`) to everyone they concern."""
+    """Count the second person's records that erasing the first would delete. Not needed for records
+    that are linked (`tables.link`) to all of their data subjects.
+    """
     reassign: Callable[[Connection, Vault, Separation], None] | None = None
-    """Re-encrypt each record of a group under the id of the mark that the record names."""
+    """Re-encrypt each record of a group under the id of the identifier that the record names."""
     is_stale: Callable[[Connection, Vault], bool] | None = None
-    """Check on a sample whether the search tokens were made with a secret that is gone."""
+    """Check on a sample whether the search tokens were made with a secret that no longer exists."""

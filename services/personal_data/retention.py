@@ -1,15 +1,16 @@
-"""How long the law wants records about somebody kept: counted in whole years from the last thing that is known about him.
+"""The legal retention period, counted in whole years from a data subject's latest record.
 
-AMLR (EU) 2024/1624, article 77: five years after the end of the business relationship. OFAC, 31 CFR 501.601: ten years.
+AMLR (EU) 2024/1624, Article 77: five years after the end of the business relationship. OFAC, 31 CFR
+501.601: ten years.
 """
 
 from datetime import UTC, date, datetime
 
 
 def kept_until(last_ms: int, years: int) -> date:
-    """The first day on which records may go."""
+    """Return the first day on which records may be erased, `years` after the time `last_ms`."""
     last = datetime.fromtimestamp(last_ms / 1000, UTC).date()
     try:
         return last.replace(year=last.year + years)
-    except ValueError:  # from 29 February on
+    except ValueError:  # 29 February does not exist in that year
         return date(last.year + years, 3, 1)

@@ -1,7 +1,8 @@
-"""The tables of a bank's own store that are about people, beside the rows that the books derive from the ledger.
+"""The store's tables that link records to data subjects and pair the store with its key database.
 
-Every table of the store that Alembic looks after belongs to `STORE`; a change is a migration in `services/books/store/migrations/versions`.
-What is sealed here opens with the keys of one key database alone, whose name the store holds: so nobody seals with new keys by mistake.
+Every table that Alembic manages belongs to `STORE`, and any change requires a migration in
+`services/books/store/migrations/versions`. The store's records can be decrypted with only one key
+database. The store identifies it, so that records are never encrypted with new keys by mistake.
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,7 +27,7 @@ from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 STORE: Final = MetaData()
-"""All tables of the store that Alembic looks after."""
+"""Metadata of all store tables that Alembic manages."""
 NUMBER: Final = BigInteger().with_variant(Integer, "sqlite")
 
 KEYS_OF: Final = Table("people_keys_of", STORE, Column("name", LargeBinary, primary_key=True))
@@ -43,17 +44,23 @@ LINKS: Final = Table(
     Column("kind", String(32), primary_key=True),
     Column("record", LargeBinary, primary_key=True),
 )
-"""Which records are about whom: `record` is the primary key of a row of this kind. See `records.Kind`."""
+"""Links between data subjects and records. `record` is the primary key of a row of this kind. See
+`record_kinds.Kind`.
+"""
 Index("people_links_record", LINKS.c.kind, LINKS.c.record)
 
 Link = tuple[PersonId, bytes]
-"""Somebody, and the key of a record about him."""
+"""A data subject's id and the key of a record about them."""
 _TOGETHER: Final = 500
 
 
 def bind(connection: Connection, vault: Vault) -> None:
-    """Join the store and its keys, which are made with the store's first start. `OperationalError` if the keys are missing or are another
-    store's: what is sealed here would never open again."""
+    """Pair the store with its key database, which is created on the store's first start.
+
+    Raises:
+        OperationalError: The keys are missing or belong to another store, so the existing records
+            could not be decrypted.
+    """
     name = connection.execute(select(KEYS_OF.c.name)).scalar()
     made = vault.begin(name)
     if name is None:
@@ -61,7 +68,7 @@ def bind(connection: Connection, vault: Vault) -> None:
 
 
 def link(connection: Connection, kind: str, links: Iterable[Link]) -> None:
-    """Note that these new records are about these people, so that they can be shown and erased."""
+    """Link new records to their data subjects, so that they can be listed and erased."""
     rows = [
         {"person": person, "kind": kind, "record": record}
         for person, record in dict.fromkeys(links)
@@ -71,20 +78,20 @@ def link(connection: Connection, kind: str, links: Iterable[Link]) -> None:
 
 
 def unlink(connection: Connection, kind: str, records: Sequence[bytes]) -> None:
-    """Forget whom these records are about: they are gone."""
+    """Remove the data subject links of deleted records."""
     for start in range(0, len(records), _TOGETHER):
         some = records[start : start + _TOGETHER]
         connection.execute(delete(LINKS).where(LINKS.c.kind == kind, LINKS.c.record.in_(some)))
 
 
 def linked(connection: Connection, kind: str, people: Sequence[PersonId]) -> list[bytes]:
-    """The keys of the records of this kind that are about any of these people."""
+    """Return the keys of the records of this kind that are linked to any of `people`."""
     wanted = select(LINKS.c.record).where(LINKS.c.kind == kind, LINKS.c.person.in_(people))
     return list(connection.execute(wanted.distinct()).scalars())
 
 
 def relink(connection: Connection, kind: str, record: bytes, people: Iterable[PersonId]) -> None:
-    """Replace the people whom a record is about."""
+    """Replace the data subjects that a record is linked to."""
     unlink(connection, kind, [record])
     link(connection, kind, ((person, record) for person in people))
 

@@ -1,12 +1,14 @@
-"""Seals what is about people, each under a key of his own, so that erasing the key erases every copy of what it sealed.
+"""Encrypts personal data with a key per data subject, so that destroying the key erases every copy.
 
     vault = open_vault(config, source)
-    payer, payee = vault.persons([[iban_mark("DE89 …"), name_mark("Erika Mustermann")], [account_mark(account)]])
+    payer = vault.person(iban_mark("DE89 …"), name_mark("Erika Mustermann"))
+    payee = vault.person(account_mark(account))
     sealed = vault.seal([payer, payee], document, "message")
-    vault.open([payer, payee], sealed, "message")         # None once either has been erased
+    vault.open([payer, payee], sealed, "message")  # None once either has been erased
 
-What concerns several people opens with the keys of all of them. Not here: where keys lie (`keys`), who is who (`persons`), what is shown and
-erased (`record_kinds`).
+A record about several people can be decrypted only with all of their keys. `key_database` stores
+the keys, `person_keys` groups identifiers into people, and `record_kinds` defines what is listed
+and erased.
 """
 
 import threading
@@ -46,35 +48,38 @@ from tallystick.services.personal_data.person_keys import (
 )
 
 PersonId = NewType("PersonId", bytes)
-"""16 random bytes that stand for somebody and mean nothing."""
+"""The opaque id of a data subject: 16 random bytes."""
 Sealing = tuple[Sequence[PersonId], bytes, str]
-"""Who is concerned, what to seal or open, and its purpose."""
+"""The data subjects, the bytes to encrypt or decrypt, and the purpose (associated data)."""
 
 REMEMBERED_S: Final = 5.0
-"""How long a process remembers keys: so long after an erasure another one may still open what it has read."""
+"""Lifetime of the key cache. Another process may still decrypt for this long after an erasure."""
 REMEMBERED_MAX: Final = 5_000
-"""Keys that a process remembers, beside those of one call."""
+"""Maximum number of cached keys, not counting those needed by the current call."""
 TOKEN_BYTES: Final = 16
 _SEALED: Final = b"\x01"
-"""How sealed bytes begin: their format."""
+"""The format byte at the start of every ciphertext."""
 _NONCE_BYTES: Final = 12
 _HEAD: Final = len(_SEALED) + _NONCE_BYTES
 _ABOUT: Final = b"tallystick/people/1"
 
 
 class Erased(OperationalError):
-    """Somebody of this record has been erased in this moment. Look up its people again, and the record can be kept."""
+    """A data subject of the record has just been erased. Look up its subjects again and retry."""
 
 
 def open_vault(config: Settings, source: Path) -> "Vault":
-    """The vault of a bank's store, as its books are configured in the file `source`. The first start of the books makes its keys."""
+    """Open the vault for the books service configured in the file `source`.
+
+    The keys are created when the books service first starts.
+    """
     folder = source.parent.resolve()
     keys = open_keys(keys_url(config), folder)
     return Vault(keys, read_secret=lambda: store_secret(config.database, folder))
 
 
 class _Remembered:
-    """Keys and secrets that were read lately."""
+    """A cache of recently read keys and secrets."""
 
     def __init__(self, now_s: float) -> None:
         self.since_s = now_s
@@ -85,7 +90,9 @@ class _Remembered:
 
 
 class Vault:
-    """Safe for several threads and several processes."""
+    """Encrypts, indexes and erases personal data. Safe to use from multiple threads and
+    processes.
+    """
 
     def __init__(
         self,
@@ -93,7 +100,9 @@ class Vault:
         clock_s: Callable[[], float] = time.monotonic,
         read_secret: Callable[[], bytes | None] = lambda: None,
     ) -> None:
-        """`read_secret` fetches the store secret if it is needed before `begin` was called."""
+        """Set up the vault. `read_secret` fetches the store secret if it is needed before
+        `begin`.
+        """
         self.keys = keys
         self._clock_s = clock_s
         self._read_secret = read_secret
@@ -142,11 +151,16 @@ class Vault:
         self.keys.write(drop)
 
     def person(self, *marks: str) -> PersonId:
-        """Who has one of these marks; a new person if nobody has. All marks are then his. Names alone join nobody: see `persons`."""
+        """Return the id of the person with these identifiers, creating or merging people as needed.
+
+        Afterwards, all of the identifiers belong to that person. A shared name never merges people.
+        """
         return self.persons([marks])[0]
 
     def persons(self, each: Sequence[Sequence[str]]) -> list[PersonId]:
-        """`person` for many sets of marks at once."""
+        """Return the person's id for each set of identifiers. This is the batch form of
+        `person`.
+        """
         cipher = self.mark_cipher
         found = self.keys.read(lambda connection: persons.known(connection, cipher, each))
         new = [marks for marks, person in zip(each, found, strict=True) if person is None]
@@ -164,12 +178,12 @@ class Vault:
         return wanted.intersection(keys)
 
     def known(self, mark: str) -> PersonId | None:
-        """Who has this mark. None if nobody has, and for a name that several people have."""
+        """Return the person with this identifier, or None if there is no match or more than one."""
         found = self.found(mark)
         return found[0] if len(found) == 1 else None
 
     def found(self, mark: str) -> list[PersonId]:
-        """Everybody who has this mark."""
+        """Return every person who has this identifier."""
         cipher = self.mark_cipher
         return [
             PersonId(each)
@@ -177,8 +191,12 @@ class Vault:
         ]
 
     def meant(self, text: str) -> list[PersonId]:
-        """Everybody whom somebody may mean who types this: a name, an IBAN, an account of the ledger, or an account number with or without its
-        bank (`BIC/number`). `name:Erika Mustermann` means only the one of whom nothing but this name is known."""
+        """Return every person who matches a search text.
+
+        The text may be a name, an IBAN, a ledger account, or an account number with or without its
+        bank (`BIC/number`). `name:Erika Mustermann` matches only a person who is known by nothing
+        but that name.
+        """
         cipher = self.mark_cipher
 
         def read(connection: Connection) -> list[PersonId]:
@@ -194,7 +212,7 @@ class Vault:
         return self.keys.read(read)
 
     def same(self, person: PersonId) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
-        """Return all ids and all marks of a person; both are empty after an erasure."""
+        """Return all ids and identifiers of a person. Both are empty after an erasure."""
         cipher = self.mark_cipher
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
@@ -228,7 +246,7 @@ class Vault:
         return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
 
     def all_held(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
-        """Return the ids and the marks of everyone who is under a legal hold."""
+        """Return the ids and identifiers of everyone who is under a legal hold."""
         cipher, people = self.mark_cipher, persons.PEOPLE.c
         own = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
         groups = select(people.one).where(people.id.in_(own)).correlate(None)
@@ -240,7 +258,7 @@ class Vault:
         return self.keys.read(read)
 
     def erase(self, person: PersonId) -> int:
-        """Destroy all keys and marks of a person, and scrub. Return the number of keys."""
+        """Destroy and scrub all keys and identifiers of a person, and return the number of keys."""
         destroyed = self.destroy(self.same(person)[0])
         self.scrub()
         return destroyed
@@ -253,7 +271,7 @@ class Vault:
         return destroyed
 
     def erased(self) -> dict[PersonId, tuple[str, ...]]:
-        """Return the erasure log: each erased id with the marks of its ledger accounts."""
+        """Return the erasure log: each erased id with the identifiers of its ledger accounts."""
         cipher = self.mark_cipher
         own = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
         rows = self.keys.read(lambda connection: connection.execute(own).all())
@@ -272,28 +290,38 @@ class Vault:
             self.keys.write(lambda connection: connection.execute(done))
 
     def seal(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
-        """`data`, for whoever has the keys of all these people. `purpose` says what it is, and opens it again: sealed bytes that were moved to
-        another place do not open. `Erased` if somebody is not there any more."""
+        """Encrypt `data` so that decrypting it requires the keys of all of `people`.
+
+        `purpose` is authenticated as associated data, so a ciphertext that is moved to another
+        context cannot be decrypted.
+
+        Raises:
+            Erased: One of the people has been erased.
+        """
         return self.seal_many([(people, data, purpose)])[0]
 
     def seal_many(self, each: Iterable[Sealing]) -> list[bytes]:
-        """`seal` for many at once: the keys are read together."""
+        """Encrypt many records like `seal`, reading all of their keys together."""
         each = list(each)
         ciphers = self._ciphers([people for people, _, _ in each])
         sealed = []
         for cipher, (_, data, purpose) in zip(ciphers, each, strict=True):
             if cipher is None:
-                raise Erased("somebody whom this is about has been erased in this moment")
+                raise Erased("a data subject of this record has just been erased")
             nonce = urandom(_NONCE_BYTES)
             sealed.append(_SEALED + nonce + cipher.encrypt(nonce, data, purpose.encode()))
         return sealed
 
     def open(self, people: Sequence[PersonId], sealed: bytes, purpose: str) -> bytes | None:
-        """What was sealed; None if one of these people has been erased. `OperationalError` if it was damaged or moved."""
+        """Decrypt a record, or return None if one of its data subjects has been erased.
+
+        Raises:
+            OperationalError: The ciphertext is corrupt or belongs to another context.
+        """
         return self.open_many([(people, sealed, purpose)])[0]
 
     def open_many(self, each: Iterable[Sealing]) -> list[bytes | None]:
-        """`open` for many at once."""
+        """Decrypt many records like `open`, reading all of their keys together."""
         each = list(each)
         ciphers = self._ciphers([people for people, _, _ in each])
         return [
@@ -304,15 +332,18 @@ class Vault:
     def reseal(
         self, old: Sequence[PersonId], new: Sequence[PersonId], sealed: bytes, purpose: str
     ) -> bytes:
-        """Re-encrypt sealed bytes for other people. Raises `Erased` if anyone was erased."""
+        """Re-encrypt a record for different data subjects, raising `Erased` if any was erased."""
         data = self.open(old, sealed, purpose)
         if data is None:
-            raise Erased("a person whom this record is about has just been erased")
+            raise Erased("a data subject of this record has just been erased")
         return self.seal(new, data, purpose)
 
     def tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
-        """By what equal texts are found without being readable. Write the first beside a row, and look for all of them: while secrets change,
-        some rows still have an older one."""
+        """Return the search tokens (blind indexes) of a text, one per secret, newest first.
+
+        Store the first token with a row, and search for all of them: during a rotation, some rows
+        still have an older one.
+        """
         remembered = self._fresh()
         if not remembered.secrets:
             newest = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
@@ -326,7 +357,9 @@ class Vault:
         )
 
     def renew_secrets(self) -> None:
-        """Begin with a new secret for `tokens`. The earlier ones stay until `drop_secrets`."""
+        """Add a new secret for search tokens. Earlier secrets remain until `drop_secrets` is
+        called.
+        """
         newest = select(func.max(SECRETS.c.number))
         self.keys.write(
             lambda connection: connection.execute(
@@ -340,7 +373,9 @@ class Vault:
         self.forget()
 
     def drop_secrets(self) -> None:
-        """Keep the newest secret alone. Rows that have a token of an earlier one are found no more."""
+        """Delete all but the newest search secret. Rows with older tokens can no longer be
+        found.
+        """
         newest = select(func.max(SECRETS.c.number)).scalar_subquery()
         self.keys.write(
             lambda connection: connection.execute(delete(SECRETS).where(SECRETS.c.number < newest))
@@ -348,7 +383,9 @@ class Vault:
         self.forget()
 
     def forget(self) -> None:
-        """Remember no keys any more. It happens by itself, `REMEMBERED_S` after the first was read."""
+        """Clear the key cache. This also happens automatically `REMEMBERED_S` after it was
+        created.
+        """
         self._remembered = None
 
     def close(self) -> None:
@@ -358,7 +395,9 @@ class Vault:
         self.keys.close()
 
     def _fresh(self) -> _Remembered:
-        """What is remembered, unless it is too old. It is forgotten also if nobody asks again."""
+        """Return the key cache, replacing it if it has expired. A timer also clears it when
+        idle.
+        """
         remembered = self._remembered
         if remembered is not None and self._clock_s() - remembered.since_s < REMEMBERED_S:
             return remembered
@@ -371,7 +410,7 @@ class Vault:
         return remembered
 
     def _ciphers(self, each: Sequence[Sequence[PersonId]]) -> list[AESGCMSIV | None]:
-        """For each group of people the cipher that needs the keys of all of them; None if somebody has none."""
+        """Return the cipher for each group of data subjects, or None if one of them has no key."""
         remembered = self._fresh()
         groups = [
             tuple(people) if len(people) == 1 else tuple(sorted({*people})) for people in each
@@ -379,9 +418,13 @@ class Vault:
         found = [remembered.ciphers.get(group) for group in groups]
         if None not in found:
             return found
-        invariant(all(groups), "something is sealed for nobody, so everybody could open it")
+        invariant(
+            all(groups),
+            "tried to encrypt a record without data subjects, which anyone could decrypt",
+        )
         people = {person for group in groups for person in group}
-        # Other threads may empty what is remembered at any moment. A key that went missing so would pass for an erased one.
+        # Copy the keys, because another thread may clear the cache at any time, and a missing key
+        # would be mistaken for an erased one.
         keys: dict[bytes, bytes] = {
             person: key for person in people if (key := remembered.keys.get(person))
         }
@@ -415,5 +458,5 @@ def _opened(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
         return cipher.decrypt(sealed[1:_HEAD], sealed[_HEAD:], purpose.encode())
     except (InvalidTag, ValueError, IndexError):
         raise OperationalError(
-            f"something sealed ({purpose}) does not open: it was damaged, or moved to another place"
+            f"cannot decrypt a record ({purpose}): it is corrupt or was copied from another row"
         ) from None

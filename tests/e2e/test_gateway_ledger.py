@@ -334,8 +334,8 @@ async def test_a_refused_token_is_reported_and_a_renewed_one_is_read(net, office
     async with running(office, token=token) as hub:
         with capture_logs() as logs:
             await hub.hub.monitor.check()
-        assert "refuse the token" in hub.hub.working.trouble
-        assert "cannot pay" in [each["event"] for each in logs]
+        assert "rejected the token" in hub.hub.working.trouble
+        assert "cannot make payments" in [each["event"] for each in logs]
         token.write_text(net.token("bank-a"))
         await hub.hub.monitor.check()
         assert hub.hub.working.trouble == ""

@@ -107,7 +107,7 @@ def iso(installed: Installation, _: RunningNetwork) -> None:
     )
     (installed.folder / "order.xml").write_text(document("pacs.008.001.08"))
     output = installed.run("iso", "check", "order.xml", "--schemas", ".", exit_code=1)
-    assert "breaks its schema" in output
+    assert "violates the schema" in output
 
 
 def cache(installed: Installation, _: RunningNetwork) -> None:

@@ -1,1 +1,1 @@
-"""Gives the message of a payment to the payee's bank, sealed for it alone, before the payment is ordered. Exports nothing."""
+"""Delivers a payment's message, encrypted, to the payee's bank before the payment is ordered."""

@@ -1,4 +1,4 @@
-"""Whether a payment goes between the accounts that its message means, as the ledger and our own directory of payees know them."""
+"""Checks an incoming payment's accounts against its message, the ledger and the payee directory."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
@@ -14,7 +14,7 @@ from tallystick.services.iso.interbank.message_validation import refusal
 from tallystick.services.personal_data.payee_directory import mark_for
 
 Directory = Callable[[Look, Collection[str]], Mapping[str, AccountId]]
-"""(look, marks of accounts) → the ledger accounts that our directory of payees has for them."""
+"""Maps account identifiers to the ledger accounts in this bank's payee directory."""
 
 TOGETHER_MAX: Final = 500
 
@@ -26,13 +26,17 @@ def others(
     payments: Iterable[tuple[Passed, Message]],
     directory: Directory,
 ) -> dict[bytes, NotTaken]:
-    """The payments that do not go from an account of the sending bank to the account with us that their message names, and why."""
+    """Return a rejection for each payment whose accounts do not match its message.
+
+    A payment must go from an account of the sending bank to the account at this bank that its
+    message names.
+    """
     payments = list(payments)
     marks = [_payee_of(message) for _, message in payments]
     known, root = directory(look, {mark for mark in marks if mark}), _root(look, own)
     paid = {each for passed, _ in payments for each in (passed.payer, passed.payee)}
     banks = _banks(look, paid | set(known.values()))
-    # For a payee at another bank we are an intermediary, and are paid at our own account.
+    # If the payee is at another bank, this bank is an intermediary and is paid at its root account.
     known = {mark: account for mark, account in known.items() if banks.get(account, own) == own}
     wrong = {}
     for (passed, _), mark in zip(payments, marks, strict=True):
@@ -56,38 +60,50 @@ def _banks(look: Look, accounts: set[AccountId]) -> dict[bytes, int | None]:
 def _bank_fault(
     sender: int, own: int, passed: Passed, banks: Mapping[bytes, int | None]
 ) -> tuple[str, str] | None:
-    """Return code and sentence unless the payment goes from the sending bank to ours."""
+    """Return a reason code and message unless the payment goes from the sending bank to this
+    one.
+    """
     if passed.payer not in banks:
-        return "", "the payer's account is not in this bank's books yet"
+        return "", "the receiving bank has not indexed the payer's account yet"
     if banks[passed.payer] != sender:
-        return "AC02", f"the payment leaves an account that is not one of bank {sender}"
+        return "AC02", f"the debited account does not belong to bank {sender}"
     if passed.payee not in banks:
-        return "", "the payee's account is not in this bank's books yet"
+        return "", "the receiving bank has not indexed the payee's account yet"
     if banks[passed.payee] != own:
         return (
             "AC03",
-            "the payment goes to an account of another bank than the one that gets its message",
+            "the credited account does not belong to the bank that received the message",
         )
     return None
 
 
 def _payee_fault(paid: bytes, meant: AccountId | None, root: AccountId) -> tuple[str, str] | None:
-    """Return code and sentence unless the account is paid that the directory has, or our bank's own where it has none."""
+    """Return a reason code and message if the payment credits the wrong account.
+
+    The right account is the one in the payee directory, or the bank's root account if there is
+    none.
+    """
     if paid == (root if meant is None else meant):
         return None
     if meant is None:
-        sentence = "the payee's bank does not know whether the payee has the account that is paid: pay the bank's own account"
+        sentence = (
+            "the payee's bank cannot match the credited account to the payee; pay its root "
+            "account instead"
+        )
         return "AC03", sentence
-    return "AC03", "the payment goes to another account than the payee's that its message names"
+    return "AC03", "the credited account does not belong to the payee named in the message"
 
 
 def _root(look: Look, bank: int) -> AccountId:
-    """The bank's own account, where it is paid for all its customers."""
+    """Return a bank's root account, which receives payments on behalf of its customers."""
     return account_id(chain_of(genesis_hash(look.genesis)), ParticipantId(bank), 0)
 
 
 def _payee_of(message: Message) -> str | None:
-    """Return the mark of the payee's account in a customers' payment, empty if it has none. None where the message names no account."""
+    """Return the identifier of the payee's account in a customer payment.
+
+    The result is empty if no identifier can be derived, and None if the message names no account.
+    """
     content = message.content
     payment = content.covers if isinstance(content, BankTransfer) else content
     if not isinstance(payment, CustomerTransfer | Underlying):

@@ -1,11 +1,11 @@
-"""A message's business application header on its way to another bank, and back."""
+"""Converts a business application header to and from the form that is sent between gateways."""
 
 from tallystick.network.iso20022.values import Agent, Header
 from tallystick.services.iso.interbank.envelope import Head
 
 
 def head_of(header: Header | None) -> Head | None:
-    """What of a header travels."""
+    """Return the fields of a header that are sent to the other bank."""
     if header is None:
         return None
     sender = header.sender
@@ -18,7 +18,9 @@ def head_of(header: Header | None) -> Head | None:
 
 
 def header_from(head: Head | None, definition: str) -> Header | None:
-    """The header again, for the payee's bank. Whom it was for is our own bank's to say."""
+    """Rebuild a header from the received fields. The receiving bank fills in the recipient
+    itself.
+    """
     if head is None:
         return None
     sender = Agent(*head.sender) if any(head.sender) else None

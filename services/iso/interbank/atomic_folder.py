@@ -1,7 +1,9 @@
-"""A folder in which each file appears once and whole, whatever dies in between, although another program takes files away at once.
+"""An output folder in which each file appears complete and exactly once, even across crashes.
 
-A file is staged first, in `.staged` beside the others. When somebody has noted that it is, it is moved. After a crash, a staged file that is
-gone was moved before: it is not made again.
+Another program may remove files as soon as they appear, so the folder cannot show what has been
+published. A file is first written to the subfolder `.staged`, the caller records that, and the file
+is then moved. After a crash, a recorded file that is missing from `.staged` has already been
+published and is not written again.
 """
 
 import os
@@ -15,16 +17,20 @@ from tallystick.common.atomic_files import sync_folder
 
 STAGED: Final = ".staged"
 SYNCS: Final = 16
-"""Files that are brought to the disk at once: a journaling file system writes them together, twenty times as fast as one after the other."""
+"""Number of concurrent fsync calls. A journaling file system commits them together, which is about
+twenty times as fast as syncing one file at a time.
+"""
 OPEN_MAX: Final = 100
-"""Files that one call has open at once: many systems give a process 1,024."""
+"""Maximum number of files that one call keeps open. Many systems allow 1,024 per process."""
 
 
 class Folder:
-    """One folder; `stage`, note it, then `publish`."""
+    """An output folder with two-phase writes: call `stage`, record the names, then call
+    `publish`.
+    """
 
     def __init__(self, path: Path) -> None:
-        """The folder is made if it is not there."""
+        """Create the folder if it does not exist."""
         self._path = path
         self._staged = path / STAGED
         self._create()
@@ -37,7 +43,7 @@ class Folder:
             sync_folder(self._path)
 
     def stage(self, files: Mapping[str, bytes]) -> None:
-        """Write files where nobody looks; they are on the disk when this returns. The same names again replace them."""
+        """Write files durably to the staging folder, replacing any with the same names."""
         self._create()
         all_ = list(files.items())
         for at in range(0, len(all_), OPEN_MAX):
@@ -59,7 +65,7 @@ class Folder:
                 self._syncing.submit(_sync, handles[at::SYNCS])
                 for at in range(min(SYNCS, len(handles)))
             ]
-            wait(shares)  # for all, also if one fails: the files are closed next
+            wait(shares)  # wait for all, even if one fails, before closing the files
             for share in shares:
                 share.result()
         finally:
@@ -67,7 +73,10 @@ class Folder:
                 os.close(handle)
 
     def put(self, files: Mapping[str, bytes]) -> None:
-        """Let files appear whole that may appear twice. Whatever is staged under the same names stays as it is."""
+        """Publish files atomically in one step, for files that may safely appear twice.
+
+        Staged files with the same names are left untouched.
+        """
         own = token_hex(8)
         try:
             self.stage({f"{name}.{own}": content for name, content in files.items()})
@@ -79,17 +88,19 @@ class Folder:
         sync_folder(self._path)
 
     def discard(self, names: Iterable[str]) -> None:
-        """Delete staged files that will never be moved."""
+        """Delete staged files that will never be published."""
         for name in names:
             (self._staged / name).unlink(missing_ok=True)
 
     def discard_all_but(self, names: Collection[str]) -> None:
-        """Delete what an earlier process had staged and never noted."""
+        """Delete all staged files except `names`, such as those that a crashed process never
+        recorded.
+        """
         self._create()
         self.discard([each.name for each in self._staged.iterdir() if each.name not in names])
 
     def publish(self, names: Sequence[str]) -> None:
-        """Move staged files to where others look. Those that were moved before stay where they are now."""
+        """Move staged files into the output folder, skipping any that were already moved."""
         for name in names:
             try:
                 (self._staged / name).rename(self._path / name)

@@ -1,39 +1,43 @@
-"""What hubs send each other at most."""
+"""Size and time limits of the protocol between gateways."""
 
 from typing import Final
 
 PAYMENTS_MAX: Final = 500
-"""Payments in one request: each takes the receiver about a millisecond, and nobody waits for seconds."""
+"""Payments per request. Each takes the receiver about a millisecond, so requests stay short."""
 
 DOCUMENT_BYTES_MAX: Final = 256 * 1024
-"""One message in its canonical form. An ordinary pacs.008 has 2 kB, one with a long list of invoices 100."""
+"""Size of one canonical message. A typical pacs.008 is 2 kB, or 100 kB with many invoices."""
 
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
-"""All messages of one request together."""
+"""Total size of the messages in one request."""
 
 ENVELOPE_BYTES_MAX: Final = BATCH_BYTES_MAX + 512 * 1024
-"""One request: the messages, up to 1 kB of terms for each, the sender's card."""
+"""Size of a request: the messages, up to 1 kB of payment terms each, and the sender's
+descriptor.
+"""
 
 ANSWER_BYTES_MAX: Final = 512 * 1024
-"""One answer: up to 1 kB for each payment, and a card."""
+"""Size of a response: up to 1 kB per payment, and a gateway descriptor."""
 
 SENTENCE_LENGTH_MAX: Final = 400
-"""Characters of the reason why a payment is refused."""
+"""Length of the text that explains a rejection, in characters."""
 
 CARD_BYTES_MAX: Final = 4 * 1024
-"""A card with ten signatures has 1.5 kB; as a file, three times as much."""
+"""Size of a gateway descriptor. With ten signatures it is 1.5 kB, or three times that as a file."""
 
 URL_LENGTH_MAX: Final = 200
-"""Characters of a hub's address."""
+"""Length of a gateway's URL, in characters."""
 
 UNTIL_MS_MAX: Final = 8 * 24 * 3_600_000
-"""How far ahead a payment's deadline may lie. Networks let one wait for a day, unless their genesis says otherwise."""
+"""How far in the future a payment's deadline may be. By default, a network holds a payment for at
+most one day.
+"""
 
 CLOCK_MS: Final = 5 * 60_000
-"""How far two banks' clocks may differ."""
+"""Maximum clock skew between two banks."""
 
 WAITING_MAX: Final = 200_000
-"""Messages of one bank whose payments have not come yet: seven minutes of 500 a second."""
+"""Messages from one bank whose payments have not settled yet: seven minutes at 500 per second."""
 
 HUB_KEYS_MAX: Final = 8
-"""Keys that a hub opens envelopes with: today's, and earlier ones that other banks may still seal for."""
+"""Decryption keys per gateway: the current one, and earlier ones that other banks may still use."""

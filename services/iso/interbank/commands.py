@@ -1,4 +1,4 @@
-"""What the commands `tallystick iso card`, `know` and `prove` do, with a hub's files and its bank's store."""
+"""Implements the commands `tallystick iso card`, `iso trust` and `iso prove`."""
 
 import re
 from collections.abc import AsyncIterator
@@ -49,7 +49,7 @@ _UETR: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 
 class Settings(Protocol):
-    """What is read of the hub's configuration."""
+    """The gateway settings that these commands need."""
 
     @property
     def books(self) -> Path: ...
@@ -65,7 +65,7 @@ class Settings(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Desk:
-    """A hub's files and its bank's store, for one command."""
+    """Access to a gateway's files and its bank's store for the duration of one command."""
 
     settings: Settings
     config: BooksConfig
@@ -75,8 +75,14 @@ class Desk:
     async def make_card(
         self, address: str, *, new_keys: bool, add_to: Path | None
     ) -> tuple[Card, Path, int]:
-        """The card with this key holder's signature, the file that it was written to, and how many signatures it still needs. Until it needs none, the
-        hub goes on with the card that it has."""
+        """Create or co-sign the gateway descriptor and write it to a file.
+
+        The gateway keeps using its current descriptor until the new one has enough signatures.
+
+        Returns:
+            The descriptor, the path of its file, and the number of signatures that are still
+            missing.
+        """
         signer = self._signer()
         bank = await self._bank_of(signer.key)
         if add_to is None:
@@ -86,7 +92,8 @@ class Desk:
             if card.bank != bank:
                 raise Refused(
                     RejectReason.BAD_FIELD,
-                    f"{add_to} is the card of bank {card.bank}, and this key is of bank {bank}",
+                    f"{add_to} is the gateway descriptor of bank {card.bank}, but this key "
+                    f"belongs to bank {bank}",
                 )
         digest = card_digest(self.cards.digester, card)
         signed = structs.replace(card, signatures=(signer.sign(digest),))
@@ -101,20 +108,22 @@ class Desk:
         return card, begun if missing else file, missing
 
     async def know(self, file: Path) -> tuple[Card, str]:
-        """Take another bank's card, and agree to its address. Returns it with the bank's name."""
+        """Trust another bank's gateway descriptor and its address, and return it with the bank's
+        name.
+        """
         card = card_from_bytes(_content(file))
         await self._prepare_store()
         await self.cards.know(card)
         return card, _name(self.books.genesis, card.bank)
 
     async def known(self) -> list[tuple[Card, str]]:
-        """The cards that the hub has of other banks, with their names."""
+        """Return the stored gateway descriptors of other banks, each with the bank's name."""
         await self._prepare_store()
         found = await self.books.database.read(_all_cards)
         return [(card, _name(self.books.genesis, card.bank)) for card in found]
 
     async def prove(self, payment: str, out: Path) -> None:
-        """Write the proof of a payment's message."""
+        """Write a proof of a payment's message to the file `out`."""
         await self._prepare_store()
         vault = open_vault(self.config, self.settings.books)
         try:
@@ -134,11 +143,14 @@ class Desk:
             vault.close()
 
     def _new_card(self, bank: int, address: str, *, new_keys: bool) -> Card:
-        """A card of this moment, without signatures."""
+        """Return a new, unsigned gateway descriptor."""
         files, at_ms = self.settings, now_ms()
         if not address:
             if not files.card.exists():
-                sentence = "--address is missing: where other banks' hubs reach this one, as in https://iso.bank.example:7691"
+                sentence = (
+                    "--address is required: the URL at which other banks reach this gateway, such "
+                    "as https://iso.bank.example:7691"
+                )
                 raise Refused(RejectReason.BAD_FIELD, sentence)
             address = card_from_bytes(_content(files.card)).url
         check_url(address)
@@ -157,20 +169,23 @@ class Desk:
             raise OperationalError(str(error)) from None
 
     async def _bank_of(self, key: bytes) -> int:
-        """The bank whose root account has this key now."""
+        """Return the bank whose root account currently has this key."""
         banks = sorted(self.books.genesis.participants, key=lambda bank: key not in bank.keys)
         for bank in banks:
             if key in (await self.cards.roots.of(bank.id)).keys:
                 return int(bank.id)
         raise Refused(
             RejectReason.WRONG_KEYS,
-            f"{self.settings.keystore} is not a key of any bank's root account now: only such a key signs a card",
+            f"{self.settings.keystore} is not a current key of any bank's root account; a "
+            "gateway descriptor must be signed with such a key",
         )
 
 
 @asynccontextmanager
 async def open_desk(settings: Settings) -> AsyncIterator[Desk]:
-    """The desk for a hub's configuration. `OperationalError` says what is wrong with it."""
+    """Open a gateway's files and store, raising `OperationalError` if its configuration is
+    invalid.
+    """
     config = load_books(settings.books)
     try:
         genesis = NetworkFile.load(config.network).genesis
@@ -186,7 +201,7 @@ async def open_desk(settings: Settings) -> AsyncIterator[Desk]:
 
 
 def _ids(payment: str) -> list[bytes]:
-    """The ids that somebody may mean: payments of several kinds share a UETR."""
+    """Return the payment ids that an argument may refer to. Several payments can share a UETR."""
     id_ = parse_id(payment)
     return payment_ids(payment.lower()) if _UETR.fullmatch(payment) else [id_]
 

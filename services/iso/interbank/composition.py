@@ -1,9 +1,9 @@
-"""Joins what passing needs: our card and its keys, the ledger's word about other banks, the store, and the folder for what arrives.
+"""Assembles the components that exchange messages with other banks' gateways.
 
 async with open_between(files, books_config, books, vault, by, directory) as between:
     between.passing.hand_over(…)                  # before a payment is ordered
     app.router.add_post(PATH, between.taking.handle)
-    await between.arriving.run()                  # until it is cancelled
+    await between.arriving.run()                  # until cancelled
 """
 
 from collections.abc import AsyncIterator
@@ -36,19 +36,21 @@ log = structlog.get_logger("iso")
 
 @dataclass(frozen=True, slots=True)
 class HubFiles:
-    """Where the hub's own files lie."""
+    """Paths of the files that the gateway needs for interbank messaging."""
 
     card: Path
-    """What `tallystick iso card` has made for other banks."""
+    """The gateway descriptor, as written by `tallystick iso card`."""
     keys: Path
-    """The secrets behind it."""
+    """The private keys that belong to the descriptor."""
     received: Path
-    """The folder for messages of payments that have settled here."""
+    """The output folder for the messages of settled incoming payments."""
 
 
 @dataclass(frozen=True, slots=True)
 class Between:
-    """What a hub does with other banks' hubs."""
+    """The components that send messages to other banks' gateways, and receive and deliver
+    theirs.
+    """
 
     passing: Handovers
     taking: Taking
@@ -57,7 +59,10 @@ class Between:
 
 @asynccontextmanager
 async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[Cards]:
-    """The cards that this bank's store knows. What the ledger says is read with the books' own token, which may read every account."""
+    """Open the store of other banks' gateway descriptors.
+
+    Root keys are read from the ledger with the books service's token, which may read every account.
+    """
     try:
         wallet = Wallet(config.network, token=TokenFile(config.token))
     except WalletError as error:
@@ -76,7 +81,11 @@ async def open_between(
     by: Writer,
     directory: Directory,
 ) -> AsyncIterator[Between]:
-    """Everything joined. `by`: our bank. `OperationalError` if there is no card, or if its keys are not there."""
+    """Create the interbank components for the bank `by`, and close them on exit.
+
+    Raises:
+        OperationalError: The gateway descriptor or its keys are missing.
+    """
     own = OwnHub(files.card, files.keys)
     async with open_cards(config, books) as cards:
         passing = Passing(own, cards, books.database, vault)
@@ -91,9 +100,11 @@ async def open_between(
 
 
 def _report(settled: Settled) -> None:
-    """A person has to ask the other bank: money came, and is not what was announced."""
+    """Log a settled payment that differs from its message. An operator must contact the other
+    bank.
+    """
     log.error(
-        "a payment is not what its message says, so the message is held back",
+        "payment does not match its message; the message is withheld",
         place=str(settled.place),
         payment=settled.id.hex(),
         payer=settled.payer.hex(),

@@ -1,7 +1,8 @@
-"""The cards of other banks' hubs: of each bank the newest that was ever seen, and the address that somebody of our bank has agreed to.
+"""Stores the newest gateway descriptor of each other bank, and the address approved for it.
 
-A bank's hub sends its card with everything that it sends, so new keys are known by themselves. A new address is not: before anything is sent
-there, a person hands in the card (`tallystick iso trust`), or any bank could have our hub call any machine.
+A gateway includes its descriptor in every request, so new keys are picked up automatically. A new
+address must be approved by an operator (`tallystick iso trust`) before anything is sent to it.
+Otherwise any bank could make this gateway connect to an arbitrary host.
 """
 
 import time
@@ -24,7 +25,7 @@ def now_ms() -> int:
 
 
 class Cards:
-    """The cards that our hub knows."""
+    """Verifies and stores the gateway descriptors of other banks."""
 
     def __init__(
         self,
@@ -38,38 +39,54 @@ class Cards:
         self.roots = roots
         self._clock_ms = clock_ms
         self._newest: dict[int, int] = {}
-        """Bank → when the newest card was made that this process has seen."""
+        """Creation time of the newest descriptor that this process has seen, by bank."""
 
     async def check(self, card: Card) -> None:
-        """`Refused` unless the bank's root account has signed the card with the keys that it has today."""
+        """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
+        account.
+        """
         keys, threshold = await self.roots.of(card.bank)
         check_card(card, self.digester, keys, threshold, self._clock_ms())
 
     async def know(self, card: Card) -> None:
-        """Take a card that a person hands in, and agree to its address. `Refused` if it does not count or is older than the known one."""
+        """Store a descriptor that an operator has supplied, and approve its address.
+
+        Raises:
+            Refused: The descriptor is invalid or older than the stored one.
+        """
         await self.check(card)
         await self._database.keep(_keep, card, True)
 
     async def meet(self, card: Card) -> None:
-        """Take a card that came with something. `Refused` if it does not count, or if the bank has a newer one."""
+        """Store a descriptor that was received from another gateway, without approving its address.
+
+        Raises:
+            Refused: The descriptor is invalid or older than the stored one.
+        """
         await self.check(card)
         if self._newest.get(card.bank) != card.made_ms:
             await self._database.keep(_keep, card, False)
             self._newest[card.bank] = card.made_ms
 
     async def to_call(self, bank: int) -> Card:
-        """The card by which a bank's hub is called. `Refused(NOT_FOUND)` if there is none, or if nobody has agreed to its address."""
+        """Return the descriptor to use for connecting to a bank's gateway.
+
+        Raises:
+            Refused: NOT_FOUND if there is no descriptor or its address has not been approved.
+        """
         found = await self._database.read(_known, bank)
         if found is None:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"the hub of bank {bank} is not known: ask that bank for its card, then `tallystick iso trust FILE`",
+                f"the gateway of bank {bank} is unknown; get its descriptor and run "
+                "`tallystick iso trust FILE`",
             )
         card, agreed = found
         if card.url != agreed:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"the hub of bank {bank} says that it is at {card.url} now: compare that with its bank, then `tallystick iso trust FILE`",
+                f"the gateway of bank {bank} announced the unapproved address {card.url}; "
+                "confirm it with that bank, then run `tallystick iso trust FILE`",
             )
         await self.check(card)
         return card
@@ -83,7 +100,7 @@ def _known(connection: Connection, bank: int) -> tuple[Card, str] | None:
 
 
 def _keep(connection: Connection, card: Card, agreed: bool) -> None:
-    """Put the card in the place of an older one."""
+    """Store a descriptor, replacing the bank's older one."""
     before = _known(connection, card.bank)
     url = card.url if agreed else ""
     if before is not None:
@@ -92,12 +109,14 @@ def _keep(connection: Connection, card: Card, agreed: bool) -> None:
             made = datetime.fromtimestamp(known.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
             raise Refused(
                 RejectReason.BAD_KEY,
-                f"bank {card.bank} has a newer card, made {made}: this one counts no more",
+                f"this gateway descriptor is outdated: bank {card.bank} created a newer one at "
+                f"{made}",
             )
         if known.made_ms == card.made_ms and known.fingerprint != card.fingerprint:
             raise Refused(
                 RejectReason.BAD_KEY,
-                f"bank {card.bank} has another card of the same moment: ask it for a new one",
+                f"bank {card.bank} has a different gateway descriptor with the same creation "
+                "time; ask it for a new one",
             )
         if known == card and (not agreed or known_url == url):
             return

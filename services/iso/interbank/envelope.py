@@ -1,7 +1,8 @@
-"""What one hub sends another: messages of payments, sealed by HPKE (RFC 9180) for the receiver alone and signed by the sender's hub.
+"""Wire formats between gateways: batches of messages, encrypted with HPKE (RFC 9180) and signed.
 
-Decided here: the formats, and that an envelope opens only as what its sender sealed: for this network, from this bank to that one. Not here:
-whether a card counts (`card`), whether a message is sound (`message_validation`).
+An envelope is bound to the network, the sending bank and the receiving bank, and can be decrypted
+only in that context. `gateway_descriptor` verifies descriptors, and `message_validation` validates
+the messages.
 """
 
 from collections.abc import Mapping
@@ -33,25 +34,25 @@ from tallystick.services.iso.interbank.gateway_descriptor import BankNumber, Car
 
 _Text = Annotated[str, Meta(max_length=140)]
 MessageName = Annotated[str, Meta(pattern=r"\A[a-z]{4}(\.[0-9]{2,3}){3}\Z")]
-"""Such as pacs.008.001.08."""
+"""A message definition identifier, such as pacs.008.001.08."""
 Document = Annotated[bytes, Meta(min_length=1, max_length=bounds.DOCUMENT_BYTES_MAX)]
 """A message in its canonical form."""
 
 
 class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What the payee's hub needs to know of a message's business application header."""
+    """The fields of a business application header that the receiving gateway needs."""
 
     version: Annotated[str, Meta(max_length=20)]
-    """Such as head.001.001.02."""
+    """The header's version, such as head.001.001.02."""
     message_id: Annotated[str, Meta(max_length=35)]
     service: _Text | None
     created: Annotated[str, Meta(max_length=40)]
     sender: tuple[_Text | None, _Text | None, _Text | None, _Text | None, _Text | None]
-    """BIC, LEI, clearing system, number in it, name."""
+    """The sender's BIC, LEI, clearing system, member id and name."""
 
 
 class Passed(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A payment that will be ordered, and the message that says what it is for."""
+    """The announcement of a payment that is about to be ordered, with its ISO 20022 message."""
 
     payment: IdBytes
     payer: Bytes20
@@ -59,7 +60,7 @@ class Passed(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     asset: AssetCode
     amount_minor: Amount
     until_ms: TimeMs
-    """It settles by then or never."""
+    """The deadline after which the payment can no longer settle."""
     salt: Bytes32
     name: MessageName
     document: Document
@@ -67,19 +68,19 @@ class Passed(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class Notice(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A message about a payment that has settled, such as its recall. It pays nothing."""
+    """A non-payment message, such as a recall, that refers to a settled payment."""
 
     notice: IdBytes
-    """The sender's own id for it."""
+    """The id that the sender assigned to this notice."""
     about: IdBytes
-    """The payment's id."""
+    """The id of the payment that it refers to."""
     name: MessageName
     document: Document
     head: Head | None
 
 
 class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What is sealed."""
+    """The plaintext of an envelope."""
 
     version: Literal[1]
     payments: Annotated[tuple[Passed, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
@@ -87,20 +88,20 @@ class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One request."""
+    """A request from one gateway to another: an encrypted, signed batch of messages."""
 
     version: Literal[1]
     card: Card
-    """The sender's, so that its newest keys are known with whatever it sends."""
+    """The sender's descriptor, included so that the receiver always has its newest keys."""
     to: BankNumber
     sealing_key: Bytes32
-    """Which of the receiver's keys it is sealed for."""
+    """The receiver's public key that the batch is encrypted to."""
     sealed: Annotated[bytes, Meta(max_length=bounds.ENVELOPE_BYTES_MAX)]
     signature: SignatureBytes
 
 
 class Word(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The receiver's signed word that it keeps a message for good."""
+    """The receiver's signed acknowledgement that it has stored a message durably."""
 
     taken_ms: TimeMs
     signing_key: Bytes32
@@ -108,34 +109,34 @@ class Word(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class Taken(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A message is kept. This is the same however often the message comes."""
+    """The result for an accepted message. Resending the message gives the same result."""
 
     id: IdBytes
-    """The payment's or the notice's."""
+    """The id of the payment or notice."""
     root: Bytes32
-    """What the payment has to name. Zeros for a notice."""
+    """The message commitment that the payment must carry, or zeros for a notice."""
     salt: Bytes32
-    """Of the message that came first, if it came with several."""
+    """The salt of the first copy received, if the message was sent with different salts."""
     word: Word
 
 
 class NotTaken(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Why a message is not kept, so that nobody pays for it."""
+    """The result for a message that was not accepted. Its payment must not be made."""
 
     id: IdBytes
     code: Annotated[str, Meta(max_length=4)]
-    """The reason of ISO 20022 (ExternalStatusReason1Code); empty if the message may be taken later."""
+    """The ISO 20022 reason (ExternalStatusReason1Code), or empty if a later retry may succeed."""
     sentence: Annotated[str, Meta(max_length=bounds.SENTENCE_LENGTH_MAX)]
 
 
 class Answer(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What the receiver says: each message that was sent stands in one of the two lists."""
+    """The receiver's response to an envelope. Each message appears in one of the two lists."""
 
     version: Literal[1]
     taken: Annotated[tuple[Taken, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
     not_taken: Annotated[tuple[NotTaken, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
     card: Card | None
-    """The receiver's newest, if the envelope was sealed for an earlier one."""
+    """The receiver's newest descriptor, if the envelope was encrypted to an earlier key."""
 
 
 _BATCH: Final = Codec(Batch, bounds.ENVELOPE_BYTES_MAX)
@@ -151,7 +152,13 @@ _encode: Final = msgspec.msgpack.encode
 
 
 def seal(batch: Batch, own: Card, signing: Ed25519PrivateKey, to: Card) -> bytes:
-    """The request's bytes. `own` is the sender's card, `signing` the secret of its signing key, `to` the receiver's card."""
+    """Encrypt and sign a batch, and return the encoded envelope.
+
+    Args:
+        own: The sender's gateway descriptor.
+        signing: The sender's private signing key.
+        to: The receiver's gateway descriptor.
+    """
     bare = Envelope(1, own, to.bank, to.sealing_key, b"", _UNSIGNED)
     key = X25519PublicKey.from_public_bytes(to.sealing_key)
     sealed = structs.replace(bare, sealed=_SUITE.encrypt(_BATCH.encode(batch), key, _info(bare)))
@@ -159,38 +166,51 @@ def seal(batch: Batch, own: Card, signing: Ed25519PrivateKey, to: Card) -> bytes
 
 
 def opened(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
-    """What an envelope holds. `keys` are the receiver's secrets by public key. `Refused` unless the hub of the card in it has signed and
-    sealed exactly this for one of them."""
+    """Verify and decrypt an envelope. `keys` maps the receiver's public keys to its private keys.
+
+    Raises:
+        Refused: The envelope was not signed and encrypted to one of `keys` by the gateway whose
+            descriptor it contains.
+    """
     signed = _signed(structs.replace(envelope, signature=_UNSIGNED))
     if not verify_vote(envelope.card.signing_key, signed, envelope.signature):
-        detail = "the envelope is not signed by the hub whose card is in it"
+        detail = "the envelope's signature does not match the gateway descriptor that it contains"
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
     private = keys.get(envelope.sealing_key)
     if private is None:
-        detail = "the envelope is sealed for a key that this hub does not have: ask its bank for its card"
+        detail = (
+            "the envelope is encrypted to a key that the receiving gateway does not have; ask its "
+            "bank for the current gateway descriptor"
+        )
         raise Refused(RejectReason.BAD_KEY, detail)
     try:
         plain = _SUITE.decrypt(envelope.sealed, private, _info(envelope))
     except (InvalidTag, ValueError):
-        detail = "the envelope does not open: it was damaged, or sealed between other banks"
+        detail = (
+            "cannot decrypt the envelope: it is corrupt or was encrypted for a different pair of "
+            "banks"
+        )
         raise Refused(RejectReason.MALFORMED, detail) from None
     batch = _BATCH.decode(plain)
     ids = [each.payment for each in batch.payments] + [each.notice for each in batch.notices]
     if not ids or len({*ids}) != len(ids):
-        raise Refused(RejectReason.BAD_FIELD, "the envelope is empty, or one id stands in it twice")
+        raise Refused(RejectReason.BAD_FIELD, "the envelope is empty or contains a duplicate id")
     return batch
 
 
 def word_for(
     sender: Card, receiver: Card, id_: bytes, root: bytes, now_ms: int, signing: Ed25519PrivateKey
 ) -> Word:
-    """The receiver's word, signed by the key of its card."""
+    """Sign the receiver's acknowledgement that it has stored a message."""
     said = said_of(sender.chain, sender.bank, receiver.bank, id_, root, now_ms)
     return Word(now_ms, receiver.signing_key, signing.sign(said))
 
 
 def is_genuine(word: Word, chain: int, sender: int, receiver: int, id_: bytes, root: bytes) -> bool:
-    """Whether the key that the word names has signed exactly this. Whose key it is says a card."""
+    """Return whether an acknowledgement's signature is valid for the key that it names.
+
+    The caller must check that key against the receiver's gateway descriptor.
+    """
     said = said_of(chain, sender, receiver, id_, root, word.taken_ms)
     return verify_vote(word.signing_key, said, word.signature)
 
@@ -198,7 +218,7 @@ def is_genuine(word: Word, chain: int, sender: int, receiver: int, id_: bytes, r
 def said_of(
     chain: int, sender: int, receiver: int, id_: bytes, root: bytes, taken_ms: int
 ) -> bytes:
-    """The 32 bytes that the receiver's hub signs when it promises to keep a message."""
+    """Return the 32-byte digest that a gateway signs to acknowledge a message."""
     return _TAKEN.hash(_encode((chain, sender, receiver, id_, root, taken_ms)))
 
 
@@ -208,7 +228,9 @@ def _info(envelope: Envelope) -> bytes:
 
 
 def bound_to(chain: int, sender: int, receiver: int, sealing_key: bytes) -> bytes:
-    """HPKE's `info`: an envelope opens only between these banks, on this network."""
+    """Return the HPKE `info` value, which binds an envelope to the network, both banks and the
+    key.
+    """
     return _SEALED.hash(_encode((chain, sender, receiver, sealing_key)))
 
 

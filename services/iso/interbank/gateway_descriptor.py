@@ -1,7 +1,8 @@
-"""A hub's card: where other banks' hubs reach it, by which keys they know it and seal for it, signed by its bank's root account.
+"""The gateway descriptor (`Card`): a gateway's address and public keys, signed by its bank.
 
-Signed is an EIP-712 digest under the network's domain (`network.wire.eip712.HUB_CARD`), by as many of the root account's keys as its
-threshold says. Which keys these are today says the ledger (`root_keys`): a card that was signed by earlier ones counts no more.
+The signatures cover an EIP-712 digest in the network's domain (`network.wire.eip712.HUB_CARD`) and
+must meet the threshold of the bank's root account. The account's current keys are read from the
+ledger (`root_keys`), so a descriptor signed by replaced keys is no longer valid.
 """
 
 import re
@@ -27,29 +28,31 @@ BankNumber = Annotated[int, Meta(ge=0, lt=2**32)]
 
 
 class Card(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """What other banks must know of a hub."""
+    """A gateway descriptor: the address and public keys that other banks need to reach a
+    gateway.
+    """
 
     format: Literal["tallystick/hub-card"]
     version: Literal[1]
     chain: Chain
     bank: BankNumber
     made_ms: TimeMs
-    """Of two cards of one bank the newer one counts."""
+    """The creation time. A newer descriptor supersedes the bank's older ones."""
     url: Annotated[str, Meta(min_length=9, max_length=bounds.URL_LENGTH_MAX)]
-    """`https://HOST:PORT`, nothing behind it."""
+    """The gateway's address as `https://HOST:PORT`, without a path."""
     tls_key_hash: Bytes32
-    """SHA-256 of the SubjectPublicKeyInfo of the key that answers there."""
+    """SHA-256 of the SubjectPublicKeyInfo of the gateway's TLS key."""
     sealing_key: Bytes32
-    """X25519: for whoever sends it something."""
+    """The X25519 key that senders encrypt to."""
     signing_key: Bytes32
-    """Ed25519: signs what the hub sends and acknowledges."""
+    """The Ed25519 key that signs the gateway's envelopes and acknowledgements."""
     signatures: Annotated[
         tuple[SignatureBytes, ...], Meta(max_length=wire_bounds.SIGNATURES_MAX)
     ] = ()
 
     @property
     def fingerprint(self) -> bytes:
-        """32 bytes that stand for what the card says, whoever has signed it."""
+        """A 32-byte hash of the descriptor without its signatures."""
         return _FINGERPRINT.hash(CARD.encode(structs.replace(self, signatures=())))
 
 
@@ -59,65 +62,73 @@ _URL: Final = re.compile(r"https://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9.-]+):(?P<port>
 
 
 def card_digest(digester: Digester, card: Card) -> TxDigest:
-    """The 32 bytes that the bank's root keys sign."""
+    """Return the EIP-712 digest of a descriptor, which the bank's root keys sign."""
     return digester.hub_card(
         card.bank, card.made_ms, card.url, card.tls_key_hash, card.sealing_key, card.signing_key
     )
 
 
 def card_to_bytes(card: Card) -> bytes:
-    """The file: JSON with names, bytes as lower-case hex."""
+    """Encode a descriptor as a JSON file, with bytes in lowercase hex."""
     return json_codec.to_json(card)
 
 
 def card_from_bytes(data: bytes) -> Card:
-    """The card of a file. `Refused` if it is none."""
+    """Decode a descriptor from its JSON file, raising `Refused` if it is malformed."""
     try:
         return json_codec.from_json(data, Card, 3 * bounds.CARD_BYTES_MAX)
     except Refused as refused:
-        raise Refused(refused.reason, f"this is no card of a hub: {refused.detail}") from None
+        raise Refused(refused.reason, f"not a valid gateway descriptor: {refused.detail}") from None
 
 
 def check_card(
     card: Card, digester: Digester, keys: Collection[bytes], threshold: int, now_ms: int
 ) -> None:
-    """`Refused` unless the card is for this network and signed by `threshold` of these keys, which are those of its bank's root account now."""
+    """Raise `Refused` unless a descriptor is for this network and signed by `threshold` of `keys`.
+
+    `keys` are the current keys of the bank's root account.
+    """
     if card.chain != digester.domain.chain:
-        raise Refused(RejectReason.WRONG_CHAIN, "the card is for another network")
+        raise Refused(RejectReason.WRONG_CHAIN, "the gateway descriptor is for another network")
     check_url(card.url)
     if card.made_ms > now_ms + bounds.CLOCK_MS:
         raise Refused(
-            RejectReason.BAD_FIELD, "the card was made in the future: compare the two clocks"
+            RejectReason.BAD_FIELD,
+            "the gateway descriptor's creation time is in the future; check both banks' clocks",
         )
     signed = signers_of(card, digester, keys)
     if len(signed) < threshold:
         detail = (
-            f"the card has {len(signed)} of the {threshold} signatures that it needs by the keys which bank {card.bank}'s root account has"
-            " today: ask that bank for a new card"
+            f"the gateway descriptor has {len(signed)} of the {threshold} required signatures "
+            f"by current keys of bank {card.bank}'s root account; ask that bank for a new "
+            "descriptor"
         )
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
 def signers_of(card: Card, digester: Digester, keys: Collection[bytes]) -> set[bytes]:
-    """Which of these keys have signed the card."""
+    """Return those of `keys` that have signed the descriptor."""
     digest = card_digest(digester, card)
     return {key for key in keys for each in card.signatures if verify_spend(key, digest, each)}
 
 
 def joined(one: Card, other: Card) -> Card:
-    """The card with the signatures of both. `Refused` unless both say the same."""
+    """Merge the signatures of two copies of a descriptor, raising `Refused` if their contents
+    differ.
+    """
     if one.fingerprint != other.fingerprint:
-        raise Refused(RejectReason.BAD_FIELD, "the two cards do not say the same")
+        raise Refused(RejectReason.BAD_FIELD, "the two gateway descriptors have different contents")
     signatures = tuple(sorted({*one.signatures, *other.signatures}))
     return structs.replace(one, signatures=signatures)
 
 
 def check_url(url: str) -> str:
-    """The address. `Refused(BAD_FIELD)` unless it is `https://HOST:PORT`."""
+    """Return `url`, or raise `Refused` (BAD_FIELD) if it is not of the form `https://HOST:PORT`."""
     found = _URL.fullmatch(url)
     if found is None or not 0 < int(found["port"]) < 65_536 or len(url) > bounds.URL_LENGTH_MAX:
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"{url!r} is no hub's address: it is https://HOST:PORT, as in https://iso.bank.example:7691",
+            f"{url!r} is not a valid gateway address; expected https://HOST:PORT, such as "
+            "https://iso.bank.example:7691",
         )
     return url

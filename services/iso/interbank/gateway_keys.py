@@ -1,6 +1,7 @@
-"""The secrets of a hub, in a file of their own that only its user may read: what opens envelopes, and what signs them.
+"""The gateway's private decryption and signing keys, stored in a file that only its owner may read.
 
-A new pair stands first and signs from then on. The earlier ones still open what other banks seal until they know the new card.
+The newest pair comes first and is used for signing. Earlier pairs still decrypt envelopes from
+banks that do not have the new descriptor yet.
 """
 
 import os
@@ -20,7 +21,9 @@ from tallystick.network.wire.transactions import Bytes32, TimeMs
 from tallystick.services.iso.interbank import bounds
 
 OVERLAP_MS: Final = 30 * 24 * 3_600_000
-"""For how long an earlier pair is kept when a new one is made: other banks learn the new card with the next thing that they send."""
+"""How long a replaced key pair is kept. Other banks receive the new descriptor in the response to
+their next request.
+"""
 FILE_BYTES_MAX: Final = 16 * 1024
 
 
@@ -38,19 +41,21 @@ class _File(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class HubKeys:
-    """A hub's secrets, each under its public key, the newest first."""
+    """A gateway's private keys, indexed by public key, newest first."""
 
     opening: dict[bytes, X25519PrivateKey]
     signing: dict[bytes, Ed25519PrivateKey]
 
     @property
     def newest(self) -> tuple[bytes, bytes]:
-        """The two public keys of the newest pair, as a card has them: for sealing, and of signatures."""
+        """The newest public encryption key and signing key, as they appear in the descriptor."""
         return next(iter(self.opening)), next(iter(self.signing))
 
     @classmethod
     def load(cls, path: Path) -> "HubKeys":
-        """The secrets of a file. `OperationalError` if there are none, or if others than its owner may read them."""
+        """Load the key file, raising `OperationalError` if it is invalid or accessible to other
+        users.
+        """
         pairs = _read(path).pairs
         opening = [X25519PrivateKey.from_private_bytes(each.sealing) for each in pairs]
         signing = [Ed25519PrivateKey.from_private_bytes(each.signing) for each in pairs]
@@ -61,7 +66,10 @@ class HubKeys:
 
 
 def make_keys(path: Path, now_ms: int) -> None:
-    """Put a new pair first in the file, 0600, which need not exist. Pairs that were replaced longer than `OVERLAP_MS` ago are gone then."""
+    """Generate a key pair and add it to the key file, creating the file with mode 0600 if needed.
+
+    Pairs that were replaced more than `OVERLAP_MS` ago are removed.
+    """
     before = _read(path).pairs if path.exists() else ()
     replaced_ms = now_ms
     kept = []
@@ -81,9 +89,9 @@ def _read(path: Path) -> _File:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(FILE_BYTES_MAX + 1)
         if mode & 0o077:
-            raise OperationalError(f"{path} can be read by others than its owner: chmod 600 {path}")
+            raise OperationalError(f"{path} is accessible to other users; run: chmod 600 {path}")
         return json_codec.from_json(content, _File, FILE_BYTES_MAX)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except Refused:
-        raise OperationalError(f"{path} does not hold the keys of a hub") from None
+        raise OperationalError(f"{path} is not a valid gateway key file") from None

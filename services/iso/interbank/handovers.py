@@ -27,7 +27,7 @@ R = TypeVar("R")
 
 
 class Handovers:
-    """`Passing` with bounded waiting. Call `close` at the end."""
+    """Wraps `Passing` so that a slow gateway cannot block the caller. Call `close` when done."""
 
     def __init__(self, passing: Passing, wait_s: float = WAIT_S) -> None:
         self._passing = passing
@@ -35,13 +35,15 @@ class Handovers:
         self._notices = _Calls[Told, None](wait_s, lambda it: (it.notice, it.about))
 
     async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]:
-        """See `Passing.hand_over`."""
+        """Send payment messages like `Passing.hand_over`, but stop waiting if the gateway is
+        slow.
+        """
         # A later attempt signs a later deadline, and the receiver must still keep the message then.
         extended = [replace(it, until_ms=it.until_ms + int(KEPT_S * 1_000)) for it in payments]
         return await self._payments.run(bank, extended, partial(self._passing.hand_over, bank))
 
     async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]:
-        """See `Passing.tell`."""
+        """Send notices like `Passing.tell`, but stop waiting if the gateway is slow."""
         return await self._notices.run(bank, notices, partial(self._passing.tell, bank))
 
     async def close(self) -> None:

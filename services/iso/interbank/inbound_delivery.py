@@ -1,7 +1,8 @@
-"""Gives a message to the bank's own system once its payment has settled here, and only if the payment is what the message says.
+"""Delivers an incoming message to the bank's payment hub once its payment has settled.
 
-Which payment that is says the ledger: it names the message's root. A message whose payment can come no more is forgotten. Not here: how messages
-come (`receiver`), what the files look like (`network.iso20022.status_writer`).
+The payment is identified on the ledger by the message commitment that it carries, and must match
+the message. A message is deleted when its payment can no longer settle. `receiver` accepts the
+messages, and `network.iso20022.status_writer` formats the files.
 """
 
 import asyncio
@@ -29,19 +30,19 @@ from tallystick.services.iso.message_ids import answer_number
 from tallystick.services.personal_data.vault import Vault
 
 TOGETHER_MAX: Final = 500
-"""Messages that are given out in one step."""
+"""Maximum number of messages delivered in one pass."""
 EVERY_S: Final = 0.5
-"""Between two looks for payments."""
+"""Interval between two polls for settled payments."""
 AFTER_FAULT_S: Final = 5.0
 MARGIN_MS: Final = 3_600_000
-"""So long after its payment's deadline a message is kept, by the ledger's own clock."""
+"""How long a message is kept after its payment's deadline, measured in ledger time."""
 FORGET_EVERY_MS: Final = 60_000
 
 log = structlog.get_logger("iso")
 
 
 class Received(Protocol):
-    """Where the bank's own system finds messages: see `folder.Folder`."""
+    """The folder from which the bank's payment hub collects messages. See `Folder`."""
 
     def stage(self, files: Mapping[str, bytes]) -> None: ...
     def publish(self, names: Sequence[str]) -> None: ...
@@ -49,7 +50,7 @@ class Received(Protocol):
 
 
 class Settled(NamedTuple):
-    """A payment that settled and names a message that we keep."""
+    """A settled payment that carries the commitment of a stored message."""
 
     row: Row
     place: Place
@@ -61,11 +62,11 @@ class Settled(NamedTuple):
 
 
 Dispute = Callable[[Settled], None]
-"""Told of a payment that names a message and is another one than it says."""
+"""Callback for a settled payment that does not match the message it commits to."""
 
 
 class Arriving:
-    """Looks for payments whose messages are here. One for a process."""
+    """Polls for settled incoming payments and delivers their messages. Use one per process."""
 
     def __init__(
         self,
@@ -76,7 +77,7 @@ class Arriving:
         dispute: Dispute,
         clock_ms: Callable[[], int] = now_ms,
     ) -> None:
-        """`by`: our bank, which hands the messages to its own system."""
+        """Set up delivery. `by` identifies this bank in the headers of delivered messages."""
         self._books = books
         self._vault = vault
         self._folder = folder
@@ -84,16 +85,16 @@ class Arriving:
         self._dispute = dispute
         self._clock_ms = clock_ms
         self.delivered = 0
-        """Since the start."""
+        """The number of messages delivered since startup."""
         self._is_sure = False
-        """No file is staged that may have to be moved."""
+        """True if no recorded file can be left in the staging folder."""
         self._is_first = True
-        """This process has staged nothing yet."""
+        """True until this process has cleared the staging folder."""
         self._forgotten_ms = 0
-        """The ledger's time when messages were last forgotten."""
+        """The ledger time at which expired messages were last deleted."""
 
     async def run(self) -> None:
-        """Look again and again, until this is cancelled."""
+        """Poll and deliver until cancelled."""
         while True:
             began_s = time.monotonic()
             try:
@@ -102,18 +103,23 @@ class Arriving:
                 pause_s = max(EVERY_S, time.monotonic() - began_s)
             except (OperationalError, Refused, OSError) as error:
                 pause_s = AFTER_FAULT_S
-                log.warning("messages of settled payments wait", why=str(error))
+                log.warning(
+                    "cannot deliver the messages of settled payments; will retry", why=str(error)
+                )
             await asyncio.sleep(pause_s)
 
     async def look(self) -> int:
-        """Give out the messages whose payments have settled, at most `TOGETHER_MAX`, and forget those whose payments can come no more. How many
-        were given out."""
+        """Deliver the messages of up to `TOGETHER_MAX` settled payments, and return their count.
+
+        Also delivers pending notices, and deletes messages whose payments can no longer settle.
+        """
         database = self._books.database
         if not self._is_sure:
             await self._publish(await database.read(_ready))
             self._is_sure = True
         if self._is_first:
-            # What else an earlier process has staged is made again, unless somebody whom it names has been erased.
+            # Unrecorded files of a previous process are regenerated, unless a data subject was
+            # erased.
             await asyncio.to_thread(self._folder.discard_all_but, ())
             self._is_first = False
         settled, ledger_ms = await self._books.ask(_settled)
@@ -148,7 +154,7 @@ class Arriving:
         return len(files)
 
     def _file(self, key: Key, message: Passed | Notice) -> bytes:
-        """The message as the bank's own system gets it."""
+        """Return the file content that the bank's payment hub receives for a message."""
         header = header_from(message.head, message.name)
         now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
         return passed_on(self._by, message.document, header, now, answer_number(key.raw, "got"))
@@ -161,19 +167,24 @@ class Arriving:
 
 
 def _agree(settled: Settled, message: Passed) -> bool:
-    """Whether the ledger's payment is the one that was announced. That the message says the same was checked when it came."""
+    """Return whether a settled payment matches its announcement.
+
+    The announcement was checked against the message when it was received.
+    """
     announced = message.payment, message.payer, message.payee, message.asset, message.amount_minor
     paid = settled.id, settled.payer, settled.payee, settled.asset, settled.amount_minor
     return announced == paid
 
 
 def _name(key: Key) -> str:
-    """The file's name: the payment's id, and the bank that sent the message."""
+    """Return a message's file name, made of the payment id and the sending bank's number."""
     return f"{key.id.hex()}-{key.bank}.xml"
 
 
 def _settled(look: Look) -> tuple[list[Settled], int]:
-    """Settled payments that name a message whose payment is waited for, and the time to which the books have come."""
+    """Return settled payments whose messages await delivery, and the latest indexed block's
+    time.
+    """
     payments, accounts, assets = look.tables.payments.c, look.tables.accounts, look.tables.assets.c
     payer, payee = accounts.alias("payer"), accounts.alias("payee")
     waits = (
@@ -207,13 +218,13 @@ def _settled(look: Look) -> tuple[list[Settled], int]:
 
 
 def _ready(connection: Connection) -> list[Key]:
-    """Messages whose files were staged and may not have been moved."""
+    """Return the keys of messages whose files were staged but may not have been published."""
     staged = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(State.READY)
     return [store.key_from(key) for key in connection.scalars(select(PASSED.c.key).where(*staged))]
 
 
 def _notices(connection: Connection) -> list[Row]:
-    """Messages that wait for no payment."""
+    """Return the undelivered notices, which do not wait for a payment."""
     waits = (
         PASSED.c.until_ms.is_not(None),
         PASSED.c.state == int(State.WAITS),

@@ -1,4 +1,4 @@
-"""Our own hub as others know it: its card, and the secrets behind it. Both files are read again when they change."""
+"""This gateway's descriptor and private keys, reloaded whenever their files change."""
 
 from pathlib import Path
 
@@ -9,14 +9,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.iso.interbank.gateway_descriptor import Card, card_from_bytes
 from tallystick.services.iso.interbank.gateway_keys import HubKeys
 
-MAKE = "make one: tallystick iso card"
+MAKE = "create one with `tallystick iso card`"
 
 
 class OwnHub:
-    """Card and secrets of this hub."""
+    """This gateway's own descriptor and private keys."""
 
     def __init__(self, card: Path, keys: Path) -> None:
-        """`OperationalError` if the files are not there, or do not belong together."""
+        """Load both files, raising `OperationalError` if one is missing or they do not match."""
         self._files = card, keys
         self._read_at: tuple[object, ...] = ()
         self._card, self._keys = self._both()
@@ -28,12 +28,12 @@ class OwnHub:
 
     @property
     def signing(self) -> Ed25519PrivateKey:
-        """The secret of the card's signing key."""
+        """The private key for the descriptor's signing key."""
         return self._keys.signing[self._card.signing_key]
 
     @property
     def opening(self) -> dict[bytes, X25519PrivateKey]:
-        """Secrets that open envelopes, by public key."""
+        """The private keys that decrypt envelopes, by public key."""
         self._renew()
         return self._keys.opening
 
@@ -48,18 +48,22 @@ class OwnHub:
             card = card_from_bytes(card_file.read_bytes())
         except OSError as error:
             raise OperationalError(
-                f"{card_file}: {error.strerror}; without a card no other bank knows this hub: {MAKE}"
+                f"{card_file}: {error.strerror}; other banks need a gateway descriptor to "
+                f"reach this gateway: {MAKE}"
             ) from None
         except Refused as refused:
             raise OperationalError(f"{card_file}: {refused.detail}") from None
         keys = HubKeys.load(keys_file)
         if card.signing_key not in keys.signing or card.sealing_key not in keys.opening:
-            raise OperationalError(f"{keys_file} lacks the keys of the card {card_file}: {MAKE}")
+            raise OperationalError(
+                f"{keys_file} does not contain the keys of {card_file}, so a new descriptor is "
+                f"needed: {MAKE}"
+            )
         self._read_at = stamps
         return card, keys
 
     def _stamps(self) -> tuple[object, ...]:
-        """What changes when a file does."""
+        """Return the modification time, inode and size of both files, to detect changes."""
         stamps = []
         for file in self._files:
             try:

@@ -1,4 +1,4 @@
-"""Finds the message that our hub shares with another bank's for a payment, and proves it to a third party."""
+"""Builds a proof, for a third party, of the message that two banks exchanged for a payment."""
 
 from collections.abc import Sequence
 
@@ -18,7 +18,11 @@ from tallystick.services.personal_data.vault import Vault
 
 
 def prove(look: Look, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
-    """The proof for the first of these payments that has a message here and has settled. `ids`: 32 bytes each. `Refused(NOT_FOUND)` if none has."""
+    """Return a message proof for the first of the 32-byte `ids` that has a message and has settled.
+
+    Raises:
+        Refused: NOT_FOUND if there is no such payment.
+    """
     for row in _rows(look, ids):
         payments = look.tables.payments.c
         settled = select(payments.position).where(
@@ -32,18 +36,19 @@ def prove(look: Look, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
         (message,) = store.unsealed(vault, [row])
         if not isinstance(message, Passed):
             raise Refused(
-                RejectReason.NOT_FOUND, "somebody whom this message concerns has been erased"
+                RejectReason.NOT_FOUND,
+                "the message is unreadable because one of its data subjects has been erased",
             )
         receipt = receipt_at(look.connection, place_at(position))
         return proof_of(message.document, message.salt, receipt)
     raise Refused(
         RejectReason.NOT_FOUND,
-        "this hub shares no message for a settled payment of this id with another bank",
+        "this gateway has no interbank message for a settled payment with this id",
     )
 
 
 def _rows(look: Look, ids: Sequence[bytes]) -> list[Row]:
-    """What is kept under these ids, whichever bank it is shared with."""
+    """Return the stored messages with these ids, for all banks and both directions."""
     banks = [bank.id for bank in look.genesis.participants]
     keys = [Key(side, bank, id_) for id_ in ids for side in Side for bank in banks]
     return list(store.found(look.connection, keys).values())

@@ -1,6 +1,7 @@
-"""Whether a message that another bank hands over is sound, and says the same as the payment that will be ordered for it.
+"""Validates a message from another bank and checks that it matches the announced payment.
 
-What is wrong is told before anybody pays. Decided here: from the message alone. Not here: whose accounts these are (`account_check`).
+Errors are reported before the payment is made. These checks need only the message; `account_check`
+verifies who owns the accounts.
 """
 
 from collections.abc import Mapping
@@ -22,29 +23,32 @@ from tallystick.services.iso.interbank.envelope import Notice, NotTaken, Passed
 from tallystick.services.iso.interbank.travel_rule import missing_in
 
 PAYMENTS: Final = (CustomerTransfer, BankTransfer, Return)
-"""Messages that order one payment between banks."""
+"""The message types that instruct a single interbank payment."""
 
 
 def refusal(id_: bytes, code: str, sentence: str) -> NotTaken:
-    """The answer for one message, its sentence cut to what an answer has room for."""
+    """Build the rejection of one message, truncating the text to the protocol's limit."""
     return NotTaken(id_, code, sentence[: bounds.SENTENCE_LENGTH_MAX])  # type: ignore[arg-type]
 
 
 def judge(
     passed: Passed, exponents: Mapping[str, int], now_ms: int
 ) -> tuple[Message | None, NotTaken | None]:
-    """The message, or why nobody should pay for it. `exponents`: decimals of the network's assets, as its genesis has them."""
+    """Validate an announced payment, and return (message, None) or (None, rejection).
+
+    `exponents` maps each asset to its number of decimal places in the genesis document.
+    """
     message, fault = _message(passed.payment, passed.name, passed.document)
     if message is None or fault is not None:
         return None, fault
     content = message.content
     if not isinstance(content, PAYMENTS):
         return None, refusal(
-            passed.payment, "FF01", f"a {passed.name} orders no payment between banks"
+            passed.payment, "FF01", f"{passed.name} is not an interbank payment message"
         )
     if not now_ms <= passed.until_ms <= now_ms + bounds.UNTIL_MS_MAX:
         return None, refusal(
-            passed.payment, "AB03", "the payment's deadline has passed, or lies too far ahead"
+            passed.payment, "AB03", "the payment's deadline has passed or is too far in the future"
         )
     if missing := missing_in(content):
         sentence = "; ".join(each.sentence for each in missing)
@@ -55,11 +59,11 @@ def judge(
 
 
 def judge_notice(notice: Notice) -> tuple[Message | None, NotTaken | None]:
-    """The message, or why it is not taken."""
+    """Validate a notice, and return (message, None) or (None, rejection)."""
     message, fault = _message(notice.notice, notice.name, notice.document)
     if message is not None and not isinstance(message.content, Recall | RecallResolution):
         return None, refusal(
-            notice.notice, "FF01", f"a {notice.name} is not passed on without a payment"
+            notice.notice, "FF01", f"{notice.name} cannot be sent to another bank without a payment"
         )
     return message, fault
 
@@ -73,12 +77,15 @@ def _message(id_: bytes, name: str, document: bytes) -> tuple[Message | None, No
     if message.faults:
         return None, refusal(id_, "FF01", str(message.faults[0]))
     if others or message.name != name or message.canonical != document:
-        return None, refusal(id_, "FF01", f"the document is not one {name} in its canonical form")
+        return None, refusal(id_, "FF01", f"the document is not a single {name} in canonical form")
     return message, None
 
 
 def _other_money(amount: Amount, passed: Passed, exponents: Mapping[str, int]) -> str:
-    """How the message's amount differs from the payment's; empty if it does not. An asset may have other decimals than ISO 4217 gives it."""
+    """Describe how the message's amount differs from the payment's, or return "" if they are equal.
+
+    The asset's number of decimal places may differ from ISO 4217.
+    """
     decimals = decimals_of(amount.currency)
     exponent = exponents.get(passed.asset, decimals_of(passed.asset))
     same = amount.minor * 10**exponent == passed.amount_minor * 10**decimals
@@ -86,4 +93,4 @@ def _other_money(amount: Amount, passed: Passed, exponents: Mapping[str, int]) -
         return ""
     told = f"{format_amount(amount.minor, decimals)} {amount.currency}"
     paid = f"{format_amount(passed.amount_minor, exponent)} {passed.asset}"
-    return f"the message is about {told}, and the payment about {paid}"
+    return f"the message is for {told}, but the payment is for {paid}"

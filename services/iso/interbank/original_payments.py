@@ -1,4 +1,4 @@
-"""Finds the people of the earlier payments that returns, recalls and statuses are about, among the messages that the store has."""
+"""Looks up the data subjects of the payments that returns, recalls and status reports refer to."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -17,7 +17,10 @@ from tallystick.services.personal_data.vault import PersonId
 
 
 async def originals_of(database: Database, contents: Iterable[Content | None]) -> Originals:
-    """Return the people of the payments that these messages are about, by UETR. Payments that the store lacks are left out."""
+    """Return the data subjects of the payments that these messages refer to, by UETR.
+
+    Payments that are not in the store are omitted.
+    """
     uetrs = {uetr for each in contents if each is not None for uetr in uetrs_about(each)}
     return await database.read(_people, uetrs) if uetrs else {}
 

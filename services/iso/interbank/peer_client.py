@@ -1,6 +1,7 @@
-"""One request to another bank's hub: to the address on its card, with TLS 1.3, to the key on its card, and to nobody else.
+"""HTTPS client for other banks' gateways, using TLS 1.3 pinned to the key in the descriptor.
 
-A redirect is not followed, nothing is taken from the environment, and no more is read than an answer may have.
+It connects only to the descriptor's address, follows no redirects, ignores proxy settings in the
+environment and limits the size of responses.
 """
 
 import asyncio
@@ -15,27 +16,27 @@ from tallystick.wallet.transport.http import body_of, silence_of
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 PATH: Final = "/v1/iso20022/passed"
-"""Where a hub takes envelopes."""
+"""The URL path at which a gateway receives envelopes."""
 CONTENT_TYPE: Final = "application/octet-stream"
 CONNECT_S: Final = 10.0
 ANSWER_S: Final = 30.0
-"""For a whole request: 500 messages are read, sealed and written to the disk in it."""
+"""Timeout for a whole request, in which the receiver parses, encrypts and stores 500 messages."""
 PROBLEM_LENGTH_MAX: Final = 300
 
 
 class Silent(Exception):
-    """The hub gave no answer that counts. `str` says why, in a few words. Nothing is known to be kept there."""
+    """The other gateway gave no valid response, so it is unknown whether it stored the messages."""
 
 
 class Calls:
-    """The connections to other banks' hubs."""
+    """A pool of connections to other banks' gateways."""
 
     def __init__(self) -> None:
         self._session: aiohttp.ClientSession | None = None
         self._contexts: dict[bytes, ssl.SSLContext] = {}
 
     async def hand(self, card: Card, envelope: bytes) -> bytes:
-        """The answer to an envelope, or `Silent`."""
+        """Post an envelope and return the response body, raising `Silent` on any failure."""
         try:
             async with self._opened().post(
                 card.url + PATH,
@@ -47,11 +48,11 @@ class Calls:
                 body = await body_of(response, bounds.ANSWER_BYTES_MAX)
                 status = response.status
         except (aiohttp.ClientError, OSError, TimeoutError, ssl.SSLError) as error:
-            raise Silent(f"{card.url} cannot be reached: {silence_of(error)}") from None
+            raise Silent(f"cannot reach {card.url}: {silence_of(error)}") from None
         if body is None:
-            raise Silent(f"{card.url} answered with more than {bounds.ANSWER_BYTES_MAX} bytes")
+            raise Silent(f"the response from {card.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes")
         if status != 200:
-            raise Silent(f"{card.url} answered {status}{_told(body)}")
+            raise Silent(f"{card.url} returned HTTP {status}{_told(body)}")
         return body
 
     async def close(self) -> None:
@@ -70,14 +71,16 @@ class Calls:
         return self._session
 
     def _context(self, key_hash: bytes) -> ssl.SSLContext:
-        """One context for each key, so that connections are used again."""
+        """Return the TLS context pinned to a key. Contexts are cached so that connections are
+        reused.
+        """
         if key_hash not in self._contexts:
             self._contexts[key_hash] = pinned_context(key_hash, Credentials())
         return self._contexts[key_hash]
 
 
 def _told(body: bytes) -> str:
-    """What a refusal says, for people."""
+    """Return the `detail` of an error response as a suffix for an error message, or ""."""
     import msgspec
 
     try:

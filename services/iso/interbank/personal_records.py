@@ -1,4 +1,4 @@
-"""The messages between banks that concern somebody, for whoever asks about himself, and how they are deleted."""
+"""Lists, erases and reassigns the interbank messages of a data subject."""
 
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,8 @@
-"""Takes messages that other banks' hubs hand over, and promises to keep them: the receiver's side of `sender`.
+"""Receives messages from other banks' gateways, stores them and signs an acknowledgement for each.
 
-A promise is given only for what is on the disk. The same message again gets the same promise; another one for the same payment is refused, and
-the first stays. Not here: what happens when the payment comes (`inbound_delivery`).
+A message is acknowledged only after it is stored durably. A repeated message gets the same
+acknowledgement. A different message for the same payment is rejected, and the first one is kept.
+`sender` is the other side, and `inbound_delivery` takes over when the payment settles.
 """
 
 import asyncio
@@ -43,21 +44,25 @@ from tallystick.services.iso.interbank.store import Key, New, Row, Side, State
 from tallystick.services.personal_data.vault import Vault
 
 TOGETHER_MAX: Final = 4
-"""Envelopes that are worked on at once; more wait for their turn."""
+"""Maximum number of envelopes processed concurrently. Others wait."""
 READ_TOGETHER_MAX: Final = 32
-"""Envelopes that are read at once: whose they are is known only at their end."""
+"""Maximum number of envelopes read concurrently. The sender is unknown until one is complete."""
 READ_S: Final = 15.0
-"""For one envelope to come."""
-TOO_LARGE: Final = f"an envelope has at most {bounds.ENVELOPE_BYTES_MAX} bytes"
-FULL: Final = "too many messages of this bank wait for their payments"
-ANOTHER: Final = "another message came for this payment before, and that one counts"
+"""Timeout for reading one envelope."""
+TOO_LARGE: Final = f"the envelope exceeds the limit of {bounds.ENVELOPE_BYTES_MAX} bytes"
+FULL: Final = (
+    "too many messages from the sending bank are still waiting for their payments; retry later"
+)
+ANOTHER: Final = "a different message was already accepted for this payment"
 
 Judged = tuple[Passed | Notice, Message]
-"""A message as it came, and as it reads."""
+"""A received message and its parsed form."""
 
 
 class Taking:
-    """The receiving side of a hub. `handle` answers `POST` at `calling.PATH`."""
+    """Receives envelopes from other banks' gateways. `handle` serves `POST` at
+    `peer_client.PATH`.
+    """
 
     def __init__(
         self,
@@ -79,7 +84,7 @@ class Taking:
         self._turns = asyncio.Semaphore(TOGETHER_MAX)
 
     async def handle(self, request: web.Request) -> web.Response:
-        """The HTTP side of `take`."""
+        """Read an envelope from an HTTP request, and respond with the result of `take`."""
         try:
             if (request.content_length or 0) > bounds.ENVELOPE_BYTES_MAX:
                 raise Refused(RejectReason.OVERSIZED, TOO_LARGE)
@@ -89,7 +94,7 @@ class Taking:
                 answer = await self.take(body)
         except TimeoutError:
             return problem(
-                RejectReason.NOT_READY, f"the envelope did not come within {READ_S:.0f} seconds"
+                RejectReason.NOT_READY, f"the envelope was not received within {READ_S:.0f} seconds"
             )
         except Refused as refused:
             return problem(refused.reason, refused.detail)
@@ -98,14 +103,20 @@ class Taking:
         return web.Response(body=answer, content_type="application/octet-stream")
 
     async def take(self, body: bytes) -> bytes:
-        """The answer to an envelope, once everything in it that was taken is on the disk. `Refused` for one that is not for us, not sealed by the
-        hub that it names, or from a bank's earlier card."""
+        """Validate an envelope, store the accepted messages durably, and return the encoded
+        response.
+
+        Raises:
+            Refused: The envelope is addressed to another bank, was not created by the gateway that
+                it names, or carries an outdated descriptor.
+        """
         envelope = await asyncio.to_thread(ENVELOPE.decode, body)
         own = self._own.card
         if envelope.to != own.bank:
             raise Refused(
                 RejectReason.BAD_FIELD,
-                f"the envelope is for bank {envelope.to}, and this is the hub of bank {own.bank}",
+                f"the envelope is addressed to bank {envelope.to}, but this is the gateway of "
+                f"bank {own.bank}",
             )
         await self._cards.meet(envelope.card)
         batch = await asyncio.to_thread(opened, envelope, self._own.opening)
@@ -125,7 +136,7 @@ class Taking:
         return ANSWER.encode(Answer(1, tuple(promised), tuple(wrong.values()), newer))
 
     def _judged(self, batch: Batch) -> tuple[list[Judged], dict[bytes, NotTaken]]:
-        """What is sound in itself, and why the rest is not."""
+        """Validate each message of a batch, and return the valid ones and the rejections."""
         sound: list[Judged] = []
         wrong = {}
         now_ms = self._clock_ms()
@@ -144,8 +155,11 @@ class Taking:
     async def _keep(
         self, sender: Card, own: Card, sound: Sequence[Judged]
     ) -> tuple[list[Taken], dict[bytes, NotTaken]]:
-        """Keep messages for good, and promise it. A message that is there already keeps its first promise, and is told apart from another one
-        under the same id."""
+        """Store messages durably, and return their acknowledgements and any rejections.
+
+        A repeated message keeps its original acknowledgement. A different message with the same id
+        is rejected.
+        """
         if not sound:
             return [], {}
         now_ms, signing = self._clock_ms(), self._own.signing
@@ -163,18 +177,22 @@ class Taking:
                 wrong[id_] = refusal(id_, "AM05", ANOTHER)
                 continue
             word = row.word
-            if word.signing_key != own.signing_key:  # the same promise, by the key of today's card
+            # re-sign the acknowledgement with the current key
+            if word.signing_key != own.signing_key:
                 word = word_for(sender, own, id_, row.root, word.taken_ms, signing)
             promised.append(Taken(id_, row.root, _salt(message), word))  # type: ignore[arg-type]
         return promised, wrong
 
     def _opened(self, rows: Sequence[Row]) -> dict[Key, Passed | Notice | None]:
-        """What was kept before; None where somebody whom it concerns has been erased since."""
+        """Decrypt stored messages. A value is None if one of its data subjects has been erased."""
         return dict(zip((row.key for row in rows), store.unsealed(self._vault, rows), strict=True))
 
 
 def _keep(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
-    """Add what is new, and return what is there then. What was there waits as long as the new ones would: its payment may be ordered once more."""
+    """Insert the new rows, and return the stored row for every key.
+
+    Existing rows take on the later deadline, because their payments may be submitted again.
+    """
     store.keep(connection, rows)
     there = store.found(connection, [row.key for row in rows])
     store.extend(connection, [row for row in rows if there[row.key].sealed != row.sealed])
@@ -182,9 +200,9 @@ def _keep(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
 
 
 def _early(connection: Connection, sender: int, notices: Sequence[Notice]) -> dict[bytes, NotTaken]:
-    """Refuse notices about payments that did not pass between the two banks, or not yet.
+    """Reject notices about payments that have not settled between the two banks.
 
-    A recall is about a payment from the sender, and its response (camt.029) about one to it.
+    A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
     """
     about = [
         Key(Side.GIVEN if each.name.startswith("camt.029") else Side.GOT, sender, each.about)
@@ -196,11 +214,11 @@ def _early(connection: Connection, sender: int, notices: Sequence[Notice]) -> di
         row = there.get(key)
         if row is None or row.root == ZERO:
             wrong[bytes(each.notice)] = refusal(
-                each.notice, "NOOR", "no such payment came with a message of this bank"
+                each.notice, "NOOR", "no such payment was exchanged between the two banks"
             )
         elif row.state is not State.ENDED:
             wrong[bytes(each.notice)] = refusal(
-                each.notice, "", "the payment that it is about has not settled yet"
+                each.notice, "", "the original payment has not settled yet"
             )
     return wrong
 
@@ -213,19 +231,19 @@ def _new(
     now_ms: int,
     signing: Ed25519PrivateKey,
 ) -> New:
-    """The row of a message that was never seen before."""
+    """Build the record and the signed acknowledgement for a newly received message."""
     id_, root, until_ms = _id(message), ZERO, now_ms
     if isinstance(message, Passed):
         root, until_ms = message_root(message.salt, read.content_hash), message.until_ms
     if read.content is None:
-        broken("a message with faults was judged sound", name=read.name)
+        broken("an invalid message passed validation", name=read.name)
     word = word_for(sender, own, id_, root, now_ms, signing)
     key = Key(Side.GOT, sender.bank, id_)
     return New(key, root, read.content, message, word, until_ms, State.WAITS)
 
 
 def _says_the_same(one: Passed | Notice, other: Passed | Notice) -> bool:
-    """Whether two messages under one id differ in nothing but their salts and how long their payments may take."""
+    """Return whether two messages are equal, ignoring a payment's salt, deadline and header."""
     if isinstance(one, Passed) and isinstance(other, Passed):
         other = structs.replace(other, salt=one.salt, until_ms=one.until_ms, head=one.head)
     return one == other
@@ -240,7 +258,7 @@ def _salt(message: Passed | Notice) -> bytes:
 
 
 async def _body(request: web.Request) -> bytes:
-    """The whole envelope. `Refused` as soon as it is too large."""
+    """Read the request body, raising `Refused` as soon as it exceeds the envelope size limit."""
     parts, size = [], 0
     async for part in request.content.iter_chunked(256 * 1024):
         size += len(part)

@@ -1,4 +1,4 @@
-"""Which keys a bank's root account has today: only these say which hub is that bank's."""
+"""Looks up the current keys of a bank's root account, which authorize its gateway descriptor."""
 
 import time
 from collections.abc import Callable
@@ -12,26 +12,33 @@ from tallystick.wallet.errors import WalletError
 from tallystick.wallet.reads.node_reader import Balance
 
 REMEMBERED_S: Final = 60.0
-"""So long after its keys were replaced, a bank's earlier card may still count."""
+"""Cache lifetime. A descriptor may remain valid for this long after its signing keys are
+replaced.
+"""
 
 
 class RootKeys(NamedTuple):
-    """Who signs for a bank."""
+    """The keys and signature threshold of a bank's root account."""
 
     keys: tuple[bytes, ...]
     threshold: int
 
 
 class Roots(Protocol):
-    """Knows the keys of root accounts."""
+    """A source of the current keys of banks' root accounts."""
 
     async def of(self, bank: int) -> RootKeys:
-        """Today's. `Refused(BAD_FIELD)` if the network has no such bank, `OperationalError` if it cannot be asked now."""
+        """Return the current keys of a bank's root account.
+
+        Raises:
+            Refused: BAD_FIELD if the network has no such bank.
+            OperationalError: The ledger cannot be queried.
+        """
         ...
 
 
 class Reads(Protocol):
-    """What a wallet is asked."""
+    """The part of a wallet that is needed to read an account."""
 
     terms: Terms
 
@@ -39,12 +46,12 @@ class Reads(Protocol):
 
 
 class LedgerRoots:
-    """Reads the root accounts from the ledger, each with its proof."""
+    """Reads the keys of root accounts from the ledger, with proofs, and caches them."""
 
     def __init__(
         self, wallet: Reads, banks: frozenset[int], clock_s: Callable[[], float] = time.monotonic
     ) -> None:
-        """`banks`: those of the genesis document."""
+        """Set up the lookup. `banks` are the participant ids in the genesis document."""
         self._wallet = wallet
         self._banks = banks
         self._clock_s = clock_s
@@ -61,7 +68,7 @@ class LedgerRoots:
             found = await self._wallet.balance(root)
         except WalletError as error:
             raise OperationalError(
-                f"the keys of bank {bank} cannot be read from the ledger now: {error.sentence}"
+                f"cannot read the keys of bank {bank} from the ledger: {error.sentence}"
             ) from None
         keys = RootKeys(found.keys, found.threshold)
         self._known[bank] = self._clock_s(), keys

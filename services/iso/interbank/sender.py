@@ -1,9 +1,11 @@
-"""Hands messages of payments to the payee's bank before the payments are ordered, and returns what each payment has to name.
+"""Sends payment messages to the payee's bank, and returns the commitment each payment must carry.
 
-    roots = await passing.hand_over(bank, [Handed(payment, payer, payee, "EUR", 1250_75, until_ms, message)])
+    handed = Handed(payment, payer, payee, "EUR", 1250_75, until_ms, message)
+    roots = await passing.hand_over(bank, [handed])
 
-A payment is ordered only with the root that this gave: until then nobody has promised to keep its message. Calling it again is always safe, also
-after a crash: the other bank gives the same root for the same message. Not here: the receiver's side (`receiver`).
+A payment is submitted only with such a commitment (its root), which shows that the other bank has
+stored the message. Retrying is always safe, even after a crash, because the other bank returns the
+same commitment for the same message. `receiver` is the other side.
 """
 
 import asyncio
@@ -48,27 +50,31 @@ T = TypeVar("T", Passed, Notice)
 
 @dataclass(frozen=True, slots=True)
 class Handed:
-    """A payment that is to be ordered, and its message: a pacs.008, pacs.009 or pacs.004."""
+    """An outgoing payment and its message (pacs.008, pacs.009 or pacs.004), before it is
+    submitted.
+    """
 
     payment: bytes
-    """Its id on the ledger, 32 bytes."""
+    """The payment's 32-byte id on the ledger."""
     payer: bytes
-    """The ledger account that it leaves."""
+    """The ledger account to debit."""
     payee: bytes
-    """The ledger account that it goes to."""
+    """The ledger account to credit."""
     asset: str
     amount_minor: int
     until_ms: int
-    """The payment settles by then or never: its `valid_until_ms`, and if it may wait, until when."""
+    """The latest time at which the payment can settle: its `valid_until_ms`, or the end of its
+    hold.
+    """
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """A message about a payment that has settled, such as its recall."""
+    """An outgoing message, such as a recall, that refers to a settled payment."""
 
     notice: bytes
-    """Our own id for it, 32 bytes."""
+    """The 32-byte id that this gateway assigned to the notice."""
     about: bytes
     """The payment's id on the ledger."""
     message: Message
@@ -76,24 +82,24 @@ class Told:
 
 @dataclass(frozen=True, slots=True)
 class NotHanded:
-    """Why the other bank does not have a message, so that its payment must not be ordered."""
+    """Why a message was not delivered to the other bank. Its payment must not be submitted."""
 
     code: str
-    """The reason of ISO 20022 if this is final, else empty: try again later."""
+    """The ISO 20022 reason code if the failure is final, or empty if it can be retried."""
     sentence: str
 
     @property
     def is_final(self) -> bool:
-        """Whether the same message will never be taken."""
+        """Whether the other bank will never accept this message."""
         return self.code != ""
 
 
 AGAIN: Final = ""
-"""The code of what may work later."""
+"""The reason code of a temporary failure."""
 
 
 class Passing:
-    """The sending side of a hub. One for a process; `close` it."""
+    """Sends messages to other banks' gateways. Use one per process, and call `close` when done."""
 
     def __init__(self, own: OwnHub, cards: Cards, database: Database, vault: Vault) -> None:
         self._own = own
@@ -103,7 +109,11 @@ class Passing:
         self.calls = Calls()
 
     async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]:
-        """For each payment the `payload_root` (of a Payment: `request`) that it has to name, or why there is none. Any number at once."""
+        """Send any number of payment messages to a bank, and return a commitment or failure for
+        each.
+
+        The commitment goes into the transaction's `payload_root` (`request` in a Payment).
+        """
         given = {each.payment: _lacks(each) or _passed(each) for each in payments}
         ready = [each for each in given.values() if isinstance(each, Passed)]
         ends: dict[bytes, bytes | NotHanded] = {
@@ -115,7 +125,7 @@ class Passing:
         return [ends[each.payment] for each in payments]
 
     async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]:
-        """Pass on messages about settled payments. None for each that the other bank keeps."""
+        """Send notices about settled payments to a bank, and return None or a failure for each."""
         large = {each.notice: _TOO_LARGE for each in notices if _is_large(each.message)}
         made = [
             Notice(each.notice, each.about, each.message.name, each.message.canonical, head_of(each.message.header))  # type: ignore[arg-type]
@@ -136,7 +146,9 @@ class Passing:
     async def _hand(
         self, bank: int, batch: Batch, said: dict[bytes, Content]
     ) -> dict[bytes, bytes | NotHanded]:
-        """One request: for each message its root, once it is kept here and there."""
+        """Send one batch, record the acknowledgements, and return each message's commitment or
+        failure.
+        """
         ids = [*_sent(batch)]
         try:
             card, own = await self._cards.to_call(bank), self._own.card
@@ -155,7 +167,7 @@ class Passing:
     async def _keep(
         self, bank: int, batch: Batch, answer: Answer, said: dict[bytes, Content]
     ) -> None:
-        """Note what the other bank has promised, so that we can prove it."""
+        """Store the messages with the other bank's acknowledgements, as evidence."""
         sent = _sent(batch)
         new = []
         for each in answer.taken:
@@ -171,7 +183,8 @@ class Passing:
 
 
 _TOO_LARGE: Final = NotHanded(
-    "FF01", f"the message has more than the {bounds.DOCUMENT_BYTES_MAX} bytes that banks pass on"
+    "FF01",
+    f"the message exceeds the limit of {bounds.DOCUMENT_BYTES_MAX} bytes for interbank messages",
 )
 
 
@@ -180,7 +193,7 @@ def _is_large(message: Message) -> bool:
 
 
 def _lacks(payment: Handed) -> NotHanded | None:
-    """What the travel rule wants and the message does not say, or that it is too large."""
+    """Return a failure if the message is too large or lacks data that the travel rule requires."""
     if _is_large(payment.message):
         return _TOO_LARGE
     missing = missing_in(_content(payment.message))
@@ -190,7 +203,7 @@ def _lacks(payment: Handed) -> NotHanded | None:
 
 
 def _passed(payment: Handed) -> Passed:
-    """The payment as it travels, with a salt of its own."""
+    """Convert an outgoing payment to its wire format, with a fresh salt."""
     message = payment.message
     return Passed(
         payment.payment,  # type: ignore[arg-type]
@@ -208,12 +221,14 @@ def _passed(payment: Handed) -> Passed:
 
 def _content(message: Message) -> Content:
     if message.content is None:
-        broken("a message with faults is not handed over", name=message.name)
+        broken("tried to send an invalid message to another bank", name=message.name)
     return message.content
 
 
 def _batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
-    """In parts that one request may have. A message that is larger than a whole request was refused before."""
+    """Split messages into batches that fit in one request. Oversized messages were rejected
+    earlier.
+    """
     some: list[T] = []
     size = 0
     for each in messages:
@@ -227,28 +242,37 @@ def _batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
 
 
 def _sent(batch: Batch) -> dict[bytes, Passed | Notice]:
-    """The messages by their ids."""
+    """Return the messages of a batch, by id."""
     sent: dict[bytes, Passed | Notice] = {each.payment: each for each in batch.payments}
     return sent | {each.notice: each for each in batch.notices}
 
 
 def _checked(batch: Batch, answer: Answer, own: Card, card: Card) -> dict[bytes, bytes | NotHanded]:
-    """What the answer says of each message. `Refused` if it promises something else than was asked."""
+    """Return each message's commitment or failure, raising `Refused` for an invalid
+    acknowledgement.
+    """
     sent, ends = _sent(batch), dict[bytes, bytes | NotHanded]()
     for refused in answer.not_taken:
         ends[refused.id] = NotHanded(refused.code, refused.sentence)
     for taken in answer.taken:
         message = sent.get(taken.id)
         if message is None or not _is_promised(taken, message, own, card):
-            detail = f"the hub of bank {card.bank} promises something else than it was asked for"
+            detail = (
+                f"the gateway of bank {card.bank} returned an acknowledgement that does not match "
+                "the message"
+            )
             raise Refused(RejectReason.BAD_SIGNATURE, detail)
         ends[taken.id] = taken.root
-    silence = NotHanded(AGAIN, f"the hub of bank {card.bank} says nothing of this message")
+    silence = NotHanded(
+        AGAIN, f"the gateway of bank {card.bank} omitted this message from its response"
+    )
     return {id_: ends.get(id_, silence) for id_ in sent}
 
 
 def _is_promised(taken: Taken, message: Passed | Notice, own: Card, card: Card) -> bool:
-    """Whether the receiver's hub has signed that it keeps exactly this message."""
+    """Return whether the receiving gateway has signed an acknowledgement of exactly this
+    message.
+    """
     root = ZERO
     if isinstance(message, Passed):
         root = message_root(taken.salt, content_hash(message.document))

@@ -1,7 +1,7 @@
-"""Messages that this hub shares with others', in the bank's own store: sealed under the keys of the people whom each concerns.
+"""Stores interbank messages in the bank's store, encrypted under their data subjects' keys.
 
-Functions take a connection first. A message that was given away and one that was got are rows of one kind, so either bank proves what it has in
-the same way.
+Database functions take a connection as their first argument. Sent and received messages use the
+same row format, so both banks build proofs in the same way.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,60 +26,64 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 
 PURPOSE: Final = "passed message"
 KIND: Final = "passed"
-"""Of the links that say whom a message concerns."""
+"""The record kind of the links between these messages and their data subjects."""
 PERSON_BYTES: Final = 16
 TOGETHER_MAX: Final = 500
-"""Rows in one condition."""
+"""Maximum number of keys in one SQL condition."""
 
 _PASSED: Final = Codec(Passed, bounds.ENVELOPE_BYTES_MAX)
 _NOTICE: Final = Codec(Notice, bounds.ENVELOPE_BYTES_MAX)
 _WORD: Final = Codec(Word, 256)
 _KEPT: Final = msgpack.Decoder(tuple[bytes, bytes])
-"""What is sealed: the message as it travels, and the packed value of a payment that we got, so that its XML is parsed once only."""
+"""Decodes a row's plaintext: the message in wire format and, for a received payment, its packed
+content, which avoids parsing the XML again.
+"""
 
 
 class Side(IntEnum):
-    """Who gave the message to whom."""
+    """The direction of an interbank message: sent (`GIVEN`) or received (`GOT`)."""
 
     GIVEN = 0
     GOT = 1
 
 
 class State(IntEnum):
-    """How far a message is. Numbers are for ever."""
+    """The delivery state of an interbank message. The values are stored and must not change."""
 
     WAITS = 0
     """Its payment has not settled yet."""
     READY = 1
-    """Its file is written and will appear in the folder now."""
+    """Its file is staged and about to be published."""
     ENDED = 2
-    """Given away; or got, and the bank's own system has it."""
+    """It was sent, or it was received and delivered to the bank's payment hub."""
     DISPUTED = 3
-    """A settled payment names it, and is another one than it says. Its own may still come."""
+    """A settled payment carries its commitment but does not match it. The right one may still
+    settle.
+    """
 
 
 class Key(NamedTuple):
-    """Which message."""
+    """Identifies an interbank message by direction, other bank and id."""
 
     side: Side
     bank: int
-    """The other one."""
+    """The other bank's participant id."""
     id: bytes
-    """32 bytes: the payment's id, or that of a notice."""
+    """The 32-byte id of the payment or notice."""
 
     @property
     def raw(self) -> bytes:
-        """The primary key: 37 bytes, so that all messages of one bank stand together."""
+        """The 37-byte primary key, which sorts the messages of one bank together."""
         return bytes([self.side]) + self.bank.to_bytes(4, "big") + self.id
 
 
 def key_from(raw: bytes) -> Key:
-    """The key of a row."""
+    """Decode a row's primary key."""
     return Key(Side(raw[0]), int.from_bytes(raw[1:5], "big"), raw[5:])
 
 
 class Row(NamedTuple):
-    """A message as it is kept."""
+    """A stored, encrypted interbank message."""
 
     key: Key
     root: bytes
@@ -91,12 +95,12 @@ class Row(NamedTuple):
 
 
 class New(NamedTuple):
-    """A message to keep."""
+    """An interbank message that has yet to be encrypted and stored."""
 
     key: Key
     root: bytes
     content: Content
-    """What the message says: it tells whom it concerns."""
+    """The parsed message, from which its data subjects are determined."""
     message: Passed | Notice
     word: Word
     until_ms: int | None
@@ -104,7 +108,9 @@ class New(NamedTuple):
 
 
 def rows_for(vault: Vault, new: Sequence[New], originals: Originals) -> list[Row]:
-    """Seal messages. It reads and writes keys, so it runs before the transaction that keeps the rows."""
+    """Encrypt messages into rows. This reads and writes keys, so call it outside the
+    transaction.
+    """
     people = people_in(vault, [(each.content, each.message.document) for each in new], originals)
     sealed = vault.seal_many(
         (those, _packed(each), PURPOSE) for those, each in zip(people, new, strict=True)
@@ -116,7 +122,7 @@ def rows_for(vault: Vault, new: Sequence[New], originals: Originals) -> list[Row
 
 
 def keep(connection: Connection, rows: Sequence[Row]) -> None:
-    """Add rows. Those that are there already stay as they are."""
+    """Insert rows, leaving existing ones unchanged."""
     there = found(connection, [row.key for row in rows])
     new = [row for row in rows if row.key not in there]
     if not new:
@@ -138,7 +144,10 @@ def keep(connection: Connection, rows: Sequence[Row]) -> None:
 
 
 def renew(connection: Connection, rows: Sequence[Row]) -> None:
-    """Add rows, in the place of those that name another root: the other bank had forgotten the message, and has it again."""
+    """Insert rows, replacing existing ones that have a different commitment.
+
+    The commitment changes if the other bank deleted the message and then received it again.
+    """
     there = found(connection, [row.key for row in rows])
     old = [row.key.raw for row in rows if row.key in there and there[row.key].root != row.root]
     delete_rows(connection, old)
@@ -146,7 +155,7 @@ def renew(connection: Connection, rows: Sequence[Row]) -> None:
 
 
 def found(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
-    """The rows of these keys, as far as there are any."""
+    """Return the existing rows for these keys."""
     rows = {}
     for some in _together(keys):
         for each in connection.execute(select(PASSED).where(PASSED.c.key.in_(some))):
@@ -156,7 +165,7 @@ def found(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
 
 
 def row_of(row: SqlRow[Any]) -> Row:
-    """A row of the table as a value."""
+    """Convert a database row to a `Row`."""
     people = row.people
     ids = [people[at : at + PERSON_BYTES] for at in range(0, len(people), PERSON_BYTES)]
     return Row(
@@ -171,12 +180,14 @@ def row_of(row: SqlRow[Any]) -> Row:
 
 
 def unsealed(vault: Vault, rows: Sequence[Row]) -> list[Passed | Notice | None]:
-    """The messages of these rows; None where somebody whom it concerns has been erased."""
+    """Decrypt the messages of these rows, giving None where a data subject has been erased."""
     return [None if each is None else each[0] for each in _opened(vault, rows)]
 
 
 def payments_in(vault: Vault, rows: Sequence[Row]) -> list[tuple[Passed, Message] | None]:
-    """Return the payments of these rows, each with what its message says. None for a notice, and where somebody has been erased."""
+    """Decrypt rows into (payment, parsed message) pairs, giving None for notices and erased
+    messages.
+    """
     found: list[tuple[Passed, Message] | None] = []
     for each in _opened(vault, rows):
         passed, packed = each or (None, b"")
@@ -199,24 +210,24 @@ def _opened(vault: Vault, rows: Sequence[Row]) -> Iterator[tuple[Passed | Notice
 
 
 def extend(connection: Connection, rows: Sequence[Row]) -> None:
-    """Messages that are there already wait at least as long as these rows say."""
+    """Extend the deadlines of stored messages to those in `rows`, if these are later."""
     for row in rows:
         sooner = PASSED.c.key == row.key.raw, PASSED.c.until_ms < row.until_ms
         connection.execute(update(PASSED).where(*sooner).values(until_ms=row.until_ms))
 
 
 def ready(connection: Connection, keys: Sequence[Key]) -> None:
-    """The files of these messages are written."""
+    """Record that the files of these messages are staged."""
     _set(connection, keys, state=int(State.READY))
 
 
 def end(connection: Connection, keys: Sequence[Key]) -> None:
-    """The bank's own system has these messages."""
+    """Record that these messages have been delivered to the bank's payment hub."""
     _set(connection, keys, state=int(State.ENDED), until_ms=None)
 
 
 def dispute(connection: Connection, keys: Sequence[Key]) -> None:
-    """Payments that name these messages are not what they say."""
+    """Record that these messages do not match the payments that carry their commitments."""
     _set(connection, keys, state=int(State.DISPUTED))
 
 
@@ -226,7 +237,7 @@ def _set(connection: Connection, keys: Sequence[Key], **values: int | None) -> N
 
 
 def is_full(connection: Connection, bank: int) -> bool:
-    """Whether more than `bounds.WAITING_MAX` messages of a bank wait for their payments."""
+    """Return whether more than `bounds.WAITING_MAX` messages from a bank await their payments."""
     first, last = Key(Side.GOT, bank, b"").raw, Key(Side.GOT, bank, b"\xff" * 33).raw
     waiting = select(PASSED.c.key).where(
         PASSED.c.until_ms.is_not(None), PASSED.c.key.between(first, last)
@@ -236,8 +247,10 @@ def is_full(connection: Connection, bank: int) -> bool:
 
 
 def forget(connection: Connection, before_ms: int) -> int:
-    """Delete messages whose payments had to settle before this time and have not, at most `TOGETHER_MAX`. Their number. What is disputed stays, as
-    evidence."""
+    """Delete up to `TOGETHER_MAX` messages whose payments expired unsettled, and return the count.
+
+    Only deadlines before `before_ms` count. Disputed messages are kept as evidence.
+    """
     late = PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.WAITS)
     keys = list(connection.scalars(select(PASSED.c.key).where(*late).limit(TOGETHER_MAX)))
     delete_rows(connection, keys)
@@ -245,7 +258,7 @@ def forget(connection: Connection, before_ms: int) -> int:
 
 
 def delete_rows(connection: Connection, keys: Sequence[bytes]) -> None:
-    """Delete the rows of these primary keys, and the links to them."""
+    """Delete the rows with these primary keys, and their links to data subjects."""
     for at in range(0, len(keys), TOGETHER_MAX):
         some = keys[at : at + TOGETHER_MAX]
         connection.execute(delete(PASSED).where(PASSED.c.key.in_(some)))
@@ -253,7 +266,7 @@ def delete_rows(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def _packed(new: New) -> bytes:
-    """Return what is sealed. The value of a payment that we gave away lies with the message that ordered it."""
+    """Return a row's plaintext. A sent payment's content is stored with its instruction instead."""
     if isinstance(new.message, Notice):
         return msgpack.encode((_NOTICE.encode(new.message), b""))
     value = msgpack.encode(new.content) if new.key.side is Side.GOT else b""
@@ -261,6 +274,6 @@ def _packed(new: New) -> bytes:
 
 
 def _together(keys: Sequence[Key]) -> Iterator[list[bytes]]:
-    """Primary keys in parts that one condition may have."""
+    """Split primary keys into chunks that fit in one SQL condition."""
     for at in range(0, len(keys), TOGETHER_MAX):
         yield [key.raw for key in keys[at : at + TOGETHER_MAX]]

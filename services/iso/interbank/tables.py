@@ -1,4 +1,7 @@
-"""The tables of what two hubs share, in the bank's own store. A change here is a migration in `services/books/store/migrations/versions`."""
+"""The tables for interbank messages and gateway descriptors in the bank's store.
+
+Any change requires a migration in `services/books/store/migrations/versions`.
+"""
 
 from typing import Final
 
@@ -17,9 +20,14 @@ PASSED: Final = Table(
     Column("until_ms", NUMBER),
     Column("state", SmallInteger, nullable=False),
 )
-"""Messages that our hub has given to others' or got from them. `key`: see `store.Key`. `root`: what the payment names on the ledger. `people`: the
-ids of all whom it concerns, 16 bytes each. `word`: the receiver's, that it keeps the message. `until_ms`: the payment settles by then or never; NULL
-once nothing is waited for. `state`: see `store.State`."""
+"""Messages that were sent to or received from other gateways.
+
+- `key`, `state`: see `store.Key` and `store.State`.
+- `root`: the commitment that the payment carries on the ledger.
+- `people`: the ids of the data subjects, 16 bytes each.
+- `word`: the receiver's signed acknowledgement.
+- `until_ms`: the payment's deadline, or NULL once the message is no longer pending.
+"""
 _OPEN: Final = PASSED.c.until_ms.is_not(None)
 Index("passed_messages_open", PASSED.c.key, PASSED.c.root, sqlite_where=_OPEN, postgresql_where=_OPEN)  # fmt: skip
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
@@ -32,4 +40,6 @@ HUB_CARDS: Final = Table(
     Column("card", LargeBinary, nullable=False),
     Column("url", String(200), nullable=False),
 )
-"""The newest card of each other bank's hub. `url`: the address that somebody of our bank has agreed to; empty if nobody has."""
+"""The newest gateway descriptor of each other bank. `url` is the address that an operator has
+approved, or empty.
+"""

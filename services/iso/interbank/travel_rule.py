@@ -1,10 +1,11 @@
-"""What has to travel with a payment: who pays, who is paid, and their accounts (in the EU, Articles 4 and 5 of Regulation 2023/1113).
+"""Checks the travel rule: a payment must identify the payer, the payee and their accounts.
 
-A payment across a border also needs the payer's address, an identification number, or the date and
-place of birth (Article 4), unless all of its banks are in the European Economic Area (Article 5).
+In the EU, this is Articles 4 and 5 of Regulation 2023/1113. A cross-border payment also needs the
+payer's address, an identification number, or the date and place of birth (Article 4), unless all of
+its banks are in the European Economic Area (Article 5).
 
-Banks that pay for themselves are known by their
-names or codes, which the messages' own checks demand. Not here: thresholds. A network's banks send the data with every payment, however small.
+Banks that pay on their own behalf are identified by the names or codes that message validation
+already requires. No thresholds apply: the data is required for every payment, however small.
 """
 
 from typing import Final, NamedTuple
@@ -28,10 +29,10 @@ _EEA: Final = frozenset(
 
 
 class Missing(NamedTuple):
-    """What a message does not say."""
+    """A required piece of information that a payment message lacks."""
 
     code: str
-    """The reason of ISO 20022."""
+    """The ISO 20022 reason code."""
     sentence: str
 
 
@@ -39,15 +40,16 @@ _PAYER: Final = Missing("RR02", "the payer's name is missing (Dbtr/Nm)")
 _PAYER_ACCOUNT: Final = Missing("RR01", "the payer's account is missing (DbtrAcct)")
 _PAYER_PLACE: Final = Missing(
     "RR02",
-    "the payer's address is missing (Dbtr/PstlAdr with TwnNm and Ctry, or a number or the date and"
-    " place of birth in Dbtr/Id): only domestic payments and those within the EEA need none",
+    "the payer's address is missing (Dbtr/PstlAdr with TwnNm and Ctry, or an identifier or "
+    "the date and place of birth in Dbtr/Id); it is optional only for domestic and intra-EEA "
+    "payments",
 )
 _PAYEE: Final = Missing("RR03", "the payee's name is missing (Cdtr/Nm)")
 _PAYEE_ACCOUNT: Final = Missing("AC03", "the payee's account is missing (CdtrAcct)")
 
 
 def missing_in(content: Content) -> tuple[Missing, ...]:
-    """What a payment's message lacks; nothing for messages that pay for no customer."""
+    """Return the travel rule data that a message lacks. Only customer payments are checked."""
     match content:
         case CustomerTransfer():
             return _missing(content, content.instructing, content.instructed)

@@ -37,36 +37,36 @@ def test_a_payment_is_given_as_settlement_needs_it() -> None:
     [
         (UETR, UETR.upper(), f"{PAYMENT}/PmtId/UETR (line 1): '{UETR.upper()}' is not a UETR"),
         (f"<UETR>{UETR}</UETR>", "", f"{PAYMENT}/PmtId/UETR (line 1): is missing"),
-        ("BANKDEFF", "BANKQQFF", "'BANKQQFF' is not a BIC: QQ is no country"),
+        ("BANKDEFF", "BANKQQFF", "'BANKQQFF' is not a BIC: QQ is not a country code"),
         (IBAN, "DE88370400440532013000", "'DE88370400440532013000' is not an IBAN: its check digits are wrong (MOD 97)"),
-        (IBAN, IBAN[:-1], "it has 21 characters, and those of DE have 22"),
-        (IBAN, "DE89 3704 0044 0532 0130 00", "which is written without spaces"),
+        (IBAN, IBAN[:-1], "it has 21 characters, but DE requires 22"),
+        (IBAN, "DE89 3704 0044 0532 0130 00", "in electronic format (without spaces)"),
         ("FR1420041010050500013M02606", "FR14200410100505000X3M02606", "its check digits"),
-        ("FR1420041010050500013M02606", "FR14A0041010050500013M02606", "letters or digits where those of FR have none"),
-        (IBAN, "US89370400440532013000", "US has none"),
-        ('Ccy="EUR">1250.75', 'Ccy="JPY">1250.75', "'1250.75' has more than the 0 decimals of JPY"),
-        ('Ccy="EUR">1250.75', 'Ccy="EUR">1250.755', "more than the 2 decimals of EUR"),
-        ('Ccy="EUR"', 'Ccy="XAU"', "is in XAU, which is no currency"),
-        ('Ccy="EUR"', 'Ccy="DEM"', "is in DEM, which is a currency that has ended"),
-        ('Ccy="EUR"', "", "has no currency"),
+        ("FR1420041010050500013M02606", "FR14A0041010050500013M02606", "do not match the format for FR"),
+        (IBAN, "US89370400440532013000", "US is not an IBAN country"),
+        ('Ccy="EUR">1250.75', 'Ccy="JPY">1250.75', "'1250.75' has too many decimal places: JPY allows 0"),
+        ('Ccy="EUR">1250.75', 'Ccy="EUR">1250.755', "too many decimal places: EUR allows 2"),
+        ('Ccy="EUR"', 'Ccy="XAU"', "is in XAU, which is not an ISO 4217 currency"),
+        ('Ccy="EUR"', 'Ccy="DEM"', "is in DEM, which is a withdrawn currency"),
+        ('Ccy="EUR"', "", "requires a Ccy attribute"),
         ("1250.75", "1E3", "'1E3' is not a number"),
         ("1250.75", "1_000", "'1_000' is not a number"),
         ("1250.75", "١٢", "is not a number"),
         ("1250.75", "1250,75", "'1250,75' is not a number"),
-        ("1250.75", "-5", "is negative"),
-        ("1250.75", "0.00", "is nothing: a payment moves money"),
-        ("1250.75", "99999999999999999.9", "above the largest amount"),
+        ("1250.75", "-5", "must not be negative"),
+        ("1250.75", "0.00", "must be greater than zero"),
+        ("1250.75", "99999999999999999.9", "exceeds the maximum amount"),
         ("<TwnNm>Paris</TwnNm>", "", f"{PAYMENT}/Cdtr/PstlAdr/TwnNm (line 1): is missing"),
-        ("</Ctry>", "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>", "stands 3 times"),
+        ("</Ctry>", "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>", "occurs 3 times"),
         ("<Ctry>FR</Ctry>", "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>", "repeats the town"),
-        ("<NbOfTxs>1<", "<NbOfTxs>2<", "'2' is not the number of payments, which is 1"),
-        ("<NbOfTxs>1</NbOfTxs>", "<NbOfTxs>1</NbOfTxs><CtrlSum>1250.7</CtrlSum>", "is not the sum"),
-        ("<NbOfTxs>1</NbOfTxs>", '<NbOfTxs>1</NbOfTxs><TtlIntrBkSttlmAmt Ccy="EUR">9</TtlIntrBkSttlmAmt>', "is not the sum"),
-        (">I-1<", ">/I-1<", "'/I-1' begins or ends with a slash"),
-        (">I-1<", ">I-ü<", "has 'ü', which ids cannot have"),
-        ("Invoice 2026-117", "Card 4111 1111 1111 1111", "'Card …1111' holds a card number"),
+        ("<NbOfTxs>1<", "<NbOfTxs>2<", "'2' does not match the number of payments, which is 1"),
+        ("<NbOfTxs>1</NbOfTxs>", "<NbOfTxs>1</NbOfTxs><CtrlSum>1250.7</CtrlSum>", "does not match the sum"),
+        ("<NbOfTxs>1</NbOfTxs>", '<NbOfTxs>1</NbOfTxs><TtlIntrBkSttlmAmt Ccy="EUR">9</TtlIntrBkSttlmAmt>', "does not match the sum"),
+        (">I-1<", ">/I-1<", "'/I-1' must not start or end with a slash"),
+        (">I-1<", ">I-ü<", "contains 'ü', which is not allowed"),
+        ("Invoice 2026-117", "Card 4111 1111 1111 1111", "'Card …1111' contains a payment card number"),
         ("<ChrgBr>SHAR</ChrgBr>", "", "is missing"),
-        ("<ChrgBr>SHAR</ChrgBr>", "<ChrgBr>SHAR</ChrgBr><Thing/>", "Thing (line 1): is unknown here"),
+        ("<ChrgBr>SHAR</ChrgBr>", "<ChrgBr>SHAR</ChrgBr><Thing/>", "Thing (line 1): is not allowed here"),
     ],
 )  # fmt: skip
 def test_each_fault_names_the_element_the_value_and_the_rule(
@@ -81,7 +81,7 @@ def test_each_fault_names_the_element_the_value_and_the_rule(
 @pytest.mark.parametrize(
     ("old", "new", "sentence"),
     [
-        ("<MsgDefIdr>pacs.008.001.08", "<MsgDefIdr>pacs.009.001.08", "contradicts the document, which is a pacs.008.001.08"),
+        ("<MsgDefIdr>pacs.008.001.08", "<MsgDefIdr>pacs.009.001.08", "does not match the document, which is a pacs.008.001.08"),
         ("<FIId><FinInstnId><BICFI>BANKDEFF", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstgAgt is BANKDEFF"),
         ("<FIId><FinInstnId><BICFI>BANKFRPP", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstdAgt is BANKFRPPXXX"),
     ],
@@ -93,7 +93,7 @@ def test_header_and_document_agree(old: str, new: str, sentence: str) -> None:
 def test_an_advice_is_not_paid_and_a_cover_payment_names_what_it_covers() -> None:
     text = with_header("pacs.009.001.08")
     advice = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.adv.03</BizSvc>")
-    assert "this is an advice, which moves no money" in told(advice)[0]
+    assert "indicates an advice, which moves no funds" in told(advice)[0]
     cover = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.cov.03</BizSvc>")
     assert told(cover) == []
     bare = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover)
@@ -105,9 +105,9 @@ def test_a_batch_of_orders_has_the_count_and_the_sum_that_it_says() -> None:
     found = one(text).content
     assert isinstance(found, Initiation)
     assert [order.amount.minor for order in found.batches[0].orders] == [2_050, 2_050]
-    assert "is not the sum" in told(text.replace("<CtrlSum>41<", "<CtrlSum>41.01<"))[0]
+    assert "does not match the sum" in told(text.replace("<CtrlSum>41<", "<CtrlSum>41.01<"))[0]
     assert "which is 2" in told(text.replace("<NbOfTxs>2<", "<NbOfTxs>3<"))[0]
-    assert "only transfers are taken" in told(text.replace(">TRF<", ">CHK<"))[0]
+    assert "only credit transfers are supported" in told(text.replace(">TRF<", ">CHK<"))[0]
 
 
 def test_so_many_faults_are_listed_and_the_others_counted() -> None:

@@ -61,33 +61,42 @@ def test_a_message_is_the_same_however_it_was_saved(content: bytes) -> None:
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        (document().encode("latin-1"), "Line 1 has the byte 0xFC, which is not UTF-8"),
-        (declared("UTF-8").encode("cp1252"), "Line 2 has the byte 0xFC, which is not UTF-8"),
-        (declared("ISO-8859-1").encode(), "declares ISO-8859-1, and its letters are UTF-8"),
+        (document().encode("latin-1"), "Line 1 contains the byte 0xFC, which is invalid in UTF-8"),
+        (
+            declared("UTF-8").encode("cp1252"),
+            "Line 2 contains the byte 0xFC, which is invalid in UTF-8",
+        ),
+        (declared("ISO-8859-1").encode(), "declares ISO-8859-1 but is encoded in UTF-8"),
         (
             declared("ISO-8859-1", document().replace("Petit", "€")).encode("cp1252"),
             "probably saved as windows-1252",
         ),
-        (declared("x-mac-roman").encode("latin-1"), "declares the encoding x-mac-roman"),
+        (
+            declared("x-mac-roman").encode("latin-1"),
+            "declares the unsupported encoding x-mac-roman",
+        ),
         (document().encode("utf-32"), "UTF-32"),
         (declared("cp037").encode("cp037"), "EBCDIC"),
         (b"PK\x03\x04...", "ZIP"),
         (b"\x1f\x8b\x08...", "gzip"),
         (b"{1:F01BANKDEFFAXXX0000000000}", "SWIFT MT"),
         (b"", "empty"),
-        (b"\xef\xbb\xbf \n", "holds no ISO 20022 message"),
+        (b"\xef\xbb\xbf \n", "contains no ISO 20022 message"),
         ("MsgId;Amount\n1;2", "not XML"),
-        ("<html><body>Sign in</body></html>", "holds no ISO 20022 message"),
-        (f"<Message><![CDATA[{document()}]]></Message>", "holds a message as text"),
-        (f"<Message>{document().replace('<', '&lt;')}</Message>", "holds a message as text"),
-        (document().replace("&amp;", "&"), "& is written &amp;"),
-        (document().replace("ü", "&uuml;"), "write the letter itself"),
+        ("<html><body>Sign in</body></html>", "contains no ISO 20022 message"),
+        (f"<Message><![CDATA[{document()}]]></Message>", "contains a message as escaped text"),
+        (
+            f"<Message>{document().replace('<', '&lt;')}</Message>",
+            "contains a message as escaped text",
+        ),
+        (document().replace("&amp;", "&"), "write & as &amp;"),
+        (document().replace("ü", "&uuml;"), "use the character itself"),
         (document().replace("<Document", "<p:Document"), "without its xmlns declarations"),
-        ("<Document", "was cut short"),
-        (document().replace("<Document", "<Document a=1"), "is not well-formed XML"),
-        (document().replace("Petit", "\x01"), "control characters are not allowed"),
+        ("<Document", "is truncated"),
+        (document().replace("<Document", "<Document a=1"), "XML is not well-formed"),
+        (document().replace("Petit", "\x01"), "Control characters are not allowed"),
         ("\0" + document(), "not XML"),
-        (document() + "end of file", "something else than XML after a document's end"),
+        (document() + "end of file", "non-XML content after the end of a document"),
     ],
 )
 def test_a_file_that_cannot_be_read_is_told_why(content: str | bytes, cause: str) -> None:
@@ -138,7 +147,7 @@ def test_an_archive_in_several_encodings_is_refused_before_a_name_changes() -> N
     latin = declared("ISO-8859-1").encode("latin-1")
     assert len(read([latin + b"\n" + latin])) == 2
     for content in (latin + declared("UTF-8").encode(), latin + document().encode()):
-        assert "begins a document in UTF-8, and the file began in another encoding" in refusal(
+        assert "a document in UTF-8, but the file started in a different encoding" in refusal(
             content
         )
     assert len(read([(declared("UTF-8") + declared("UTF-8")).encode("utf-16")])) == 2
@@ -154,10 +163,10 @@ def test_lines_are_counted_from_the_beginning_of_the_file() -> None:
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        ('<!DOCTYPE a [<!ENTITY b "c">]>' + document(), "document type"),
-        ('<!DOCTYPE a SYSTEM "file:///etc/hostname">' + document(), "document type"),
+        ('<!DOCTYPE a [<!ENTITY b "c">]>' + document(), "DOCTYPE"),
+        ('<!DOCTYPE a SYSTEM "file:///etc/hostname">' + document(), "DOCTYPE"),
         ('<a xmlns:i="http://www.w3.org/2001/XInclude"><i:include href="b.xml"/></a>', "XInclude"),
-        ("<a>" * (bounds.DEPTH_MAX + 1), "deeper than 48"),
+        ("<a>" * (bounds.DEPTH_MAX + 1), "more than 48 elements deep"),
     ],
 )
 def test_nothing_is_expanded_opened_or_nested_without_end(content: str, cause: str) -> None:
@@ -186,15 +195,15 @@ def test_what_looks_like_a_message_is_never_passed_over() -> None:
     assert "has no namespace" in str(second.faults[0])
     header, _, _ = with_header().removeprefix("<Envelope>").partition("<Document")
     [lonely] = read([header.encode()])
-    assert "is followed by no Document" in str(lonely.faults[0])
+    assert "is not followed by a Document" in str(lonely.faults[0])
 
 
 @pytest.mark.parametrize(
     ("name", "said"),
     [
-        ("pacs.008.001.12", "another version than the one that is taken, pacs.008.001.08"),
-        ("camt.053.001.08", "not among the messages that are taken"),
-        ("pacs.003.001.08", "not among the messages that are taken"),
+        ("pacs.008.001.12", "not a supported version: use pacs.008.001.08"),
+        ("camt.053.001.08", "not a supported message"),
+        ("pacs.003.001.08", "not a supported message"),
     ],
 )
 def test_other_messages_and_versions_are_named(name: str, said: str) -> None:

@@ -66,7 +66,7 @@ def test_an_element_too_late_is_named_alike() -> None:
     text = orders(2).replace("</PmtInf>", "<PmtMtd>TRF</PmtMtd></PmtInf>")
     (whole,) = read([text.encode()])
     *_, last = read_in_parts(in_pieces(text))
-    assert "too late" in str(whole.faults[0])
+    assert "out of order" in str(whole.faults[0])
     assert last.faults == whole.faults
 
 
@@ -77,7 +77,7 @@ def test_a_file_that_was_cut_short_ends_with_an_error_after_its_first_orders(
     text = orders(20)
     parts = read_in_parts(in_pieces(text[:-200], 1_000))
     assert next(parts).order == 1
-    with pytest.raises(Unreadable, match="cut short"):
+    with pytest.raises(Unreadable, match="truncated"):
         list(parts)
 
 

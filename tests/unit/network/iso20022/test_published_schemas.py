@@ -190,12 +190,12 @@ def test_a_schema_of_an_operator_judges_what_our_checks_let_through(published: P
     [message] = read([with_header().encode()], Schemas([("own.xsd", stricter.encode())]))
     [fault] = message.faults
     assert fault.element == "ChrgBr"
-    assert "breaks its schema" in str(fault)
+    assert "violates the schema" in str(fault)
 
 
 def test_two_schemas_for_one_message_are_refused(published: Path) -> None:
     content = (published / "xsd" / "pacs.008.001.08.xsd").read_bytes()
-    with pytest.raises(Unreadable, match=r"b\.xsd describes .* as another schema does"):
+    with pytest.raises(Unreadable, match=r"b\.xsd and another schema both define"):
         Schemas([("a.xsd", content), ("b.xsd", content)])
     with pytest.raises(Unreadable, match="is not an XML schema"):
         Schemas([("c.xsd", b"<a/>")])

@@ -200,5 +200,5 @@ def test_an_order_that_was_cut_out_keeps_its_number(judged) -> None:
 
 def test_an_answer_needs_an_id_that_fits() -> None:
     for number in ("", "x" * 36):
-        with pytest.raises(Exception, match="an answer's id has 1 to 35 characters"):
+        with pytest.raises(Exception, match="message id must be 1 to 35 characters"):
             status_writer.payment_status(BY, one(document()), None, "ACSC", None, None, NOW, number)

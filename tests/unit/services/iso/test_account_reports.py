@@ -74,12 +74,12 @@ def test_what_waits_is_not_booked_and_cannot_be_spent(filled: Filled) -> None:
 def test_the_day_that_is_not_over_has_a_report_and_no_statement(filled: Filled) -> None:
     with pytest.raises(Refused) as refused:
         pages(filled, lively().alice, today())
-    assert "is not over in the books: ask for camt.052" in refused.value.detail
+    assert "not ended yet in the books service. Request a camt.052" in refused.value.detail
     for page in pages(filled, lively().alice, today(), WITHIN_DAY):
         assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
     with pytest.raises(Refused) as refused:
         pages(filled, lively().alice, today() + timedelta(days=1), WITHIN_DAY)
-    assert "has not begun in the books" in refused.value.detail
+    assert "has not started yet" in refused.value.detail
 
 
 def test_accounts_of_other_banks_are_not_told_of(filled: Filled) -> None:

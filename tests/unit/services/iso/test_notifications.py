@@ -157,7 +157,7 @@ def test_a_folder_that_cannot_be_written_is_a_sentence(tmp_path: Path) -> None:
     with pytest.raises(OperationalError, match=r"out.*: (Not a directory|File exists)"):
         asyncio.run(FolderOutbox(tmp_path / "out").position())
     (tmp_path / POSITION).write_text("the last one")
-    with pytest.raises(OperationalError, match="holds no place such as 48210-17"):
+    with pytest.raises(OperationalError, match="does not contain a position such as 48210-17"):
         asyncio.run(FolderOutbox(tmp_path).position())
 
 

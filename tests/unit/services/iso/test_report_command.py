@@ -71,8 +71,12 @@ def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -
         (("--kind", "camt.060"), 2, "camt.060 is not one of camt.052, camt.053, camt.054"),
         (("--bic", "bankdeff"), 2, "bankdeff is not a BIC"),
         (("--account", "12"), 1, "'12' is not an account (40 hex digits)"),
-        (("--account", "ab" * 20), 1, f"There is no account {'ab' * 20} in the books."),
-        (("--day", str(open_day(ZONE))), 1, "is not over in the books: ask for camt.052"),
+        (("--account", "ab" * 20), 1, f"Account {'ab' * 20} was not found"),
+        (
+            ("--day", str(open_day(ZONE))),
+            1,
+            "not ended yet in the books service. Request a camt.052",
+        ),
         (("--config", "nowhere.toml"), 1, "nowhere.toml: No such file or directory"),
     ],
 )

@@ -103,14 +103,14 @@ def test_an_account_is_found_by_its_number_and_alias_on_the_ledger_too(filled: F
 @pytest.mark.parametrize(
     ("asked", "code", "said"),
     [
-        (lambda: asks().replace(IBAN, "FR1420041010050500013M02606"), "AC01", "is no account of this bank"),
+        (lambda: asks().replace(IBAN, "FR1420041010050500013M02606"), "AC01", "is not an account at this bank"),
         (lambda: asks().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>2-99</Id></Othr>"), "AC01", "account"),
-        (lambda: asks().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>4-1</Id></Othr>"), "AC01", "is no account of this bank"),
-        (lambda: asks("camt.005.001.08"), "NARR", "camt.005.001.08 is none of camt.052.001.08"),
-        (lambda: asks("camt.053.001.02"), "NARR", "camt.053.001.02 is none of"),
-        (lambda: asks(first=open_day(ZONE)), "DT01", "is not over in the books"),
-        (lambda: asks("camt.052", open_day(ZONE) + timedelta(days=1)), "DT01", "has not begun in the books"),
-        (lambda: asks(first=closed_days(ZONE)[3], last=closed_days(ZONE)[1]), "DT01", "ends before it begins"),
+        (lambda: asks().replace(f"<IBAN>{IBAN}</IBAN>", "<Othr><Id>4-1</Id></Othr>"), "AC01", "is not an account at this bank"),
+        (lambda: asks("camt.005.001.08"), "NARR", "camt.005.001.08 is not supported. Request one of camt.052.001.08"),
+        (lambda: asks("camt.053.001.02"), "NARR", "camt.053.001.02 is not supported"),
+        (lambda: asks(first=open_day(ZONE)), "DT01", "has not ended yet"),
+        (lambda: asks("camt.052", open_day(ZONE) + timedelta(days=1)), "DT01", "has not started yet"),
+        (lambda: asks(first=closed_days(ZONE)[3], last=closed_days(ZONE)[1]), "DT01", "ends before its start date"),
         (lambda: asks(first=open_day(ZONE) - timedelta(days=DAYS_MAX + 1), last=open_day(ZONE)), "DT01", "more than 366 days"),
     ],
 )  # fmt: skip

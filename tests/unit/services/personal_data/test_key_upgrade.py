@@ -69,7 +69,7 @@ def test_no_identifier_stays_readable_and_the_keys_alone_find_nobody(old, anothe
 
 
 def test_an_interrupted_or_mismatched_migration_changes_nothing(old, monkeypatch):
-    with pytest.raises(OperationalError, match="belong to other books"):
+    with pytest.raises(OperationalError, match="belongs to another store"):
         old.begin(b"another store")
     with monkeypatch.context() as patch:
         patch.setattr(key_upgrade, "_exclude_from_statistics", lambda _: 1 / 0)

@@ -110,7 +110,7 @@ async def test_a_name_alone_belongs_to_one_payee_and_with_ibans_to_several(store
     said = await put(store, vault, payee_of("li wei", ROOT), replace=True)
     assert said.wrong[0].field == "name", "which of the two would he replace?"
     twice = await put(store, vault, payee_of("Eva", ONE), payee_of("eva", OTHER), replace=True)
-    assert twice.wrong[0].sentence.startswith("stands twice")
+    assert twice.wrong[0].sentence.startswith("appears twice")
 
 
 async def test_a_check_changes_nothing(store, vault):
@@ -158,13 +158,13 @@ async def test_who_is_erased_is_found_by_nothing_and_the_others_by_new_tokens(st
 @pytest.mark.parametrize(
     ("said", "why"),
     [
-        ({"name": " \u200b"}, "name: it has 1 to 140"),
+        ({"name": " \u200b"}, "name: must be 1 to 140"),
         ({"name": "4111 1111 1111 1111"}, "payment card"),
         ({"iban": "DE89 3704 0044 0532 0130 01"}, "check digits"),
         ({"iban": "12345"}, "is not an IBAN"),
         ({"bic": "DEUT"}, "neither a BIC"),
-        ({"bic": "DEUTQQFF"}, "no country"),
-        ({"number": "123"}, "BIC of the bank is missing"),
+        ({"bic": "DEUTQQFF"}, "not a country code"),
+        ({"number": "123"}, "requires the BIC of its bank"),
         ({"bic": "DEUTDEFF", "number": "-"}, "not an account number"),
     ],
 )

@@ -42,7 +42,7 @@ def test_what_is_sealed_opens_in_another_process_for_its_purpose_alone(vault, an
     assert sealed != vault.seal([erika, max_], b"Miete", "reference")
     assert another().open([max_, erika], sealed, "reference") == b"Miete"
     for people, purpose in (([erika, max_], "note"), ([erika], "reference")):
-        with pytest.raises(OperationalError, match="damaged, or moved"):
+        with pytest.raises(OperationalError, match="corrupt or was copied"):
             vault.open(people, sealed, purpose)
 
 
@@ -171,14 +171,14 @@ def test_a_store_never_gets_new_keys_in_the_place_of_lost_ones(another):
         vault.person("iban:DE1")
     name = vault.begin()
     assert another().begin() == another().begin(name) == name
-    with pytest.raises(OperationalError, match="belong to other books"):
+    with pytest.raises(OperationalError, match="belongs to another store"):
         vault.begin(bytes(16))
 
 
 def test_lost_keys_are_named_and_not_made_again(another):
-    with pytest.raises(OperationalError, match="put back the key database"):
+    with pytest.raises(OperationalError, match="restore its key database"):
         another().begin(bytes(16))
-    with pytest.raises(OperationalError, match="no keys of people"):
+    with pytest.raises(OperationalError, match="no key database"):
         another().tokens("Invoice 77", "reference")
 
 
@@ -203,7 +203,7 @@ async def test_a_store_opens_with_its_own_keys_alone(vault, another, server, tmp
     await store.write(bind, vault)
     await store.write(bind, another())
     lost = Vault(open_keys("sqlite:///lost.sqlite", tmp_path))
-    with pytest.raises(OperationalError, match="put back the key database"):
+    with pytest.raises(OperationalError, match="restore its key database"):
         await store.write(bind, lost)
     assert not lost.keys.exists()
     await store.close()

@@ -78,7 +78,7 @@ async def test_salaries_for_tomorrow_are_refused_today_and_paid_once_tomorrow(tm
         bank.now_ms = int(NOW.replace(minute=0).timestamp()) * 1_000 - 1
         (refusal,) = await hand_in()
         assert "<RjctgPtyRsn>DT04<" in refusal
-        assert "ReqdExctnDt (line 1): '2027-01-29' has not come yet" in refusal
+        assert "ReqdExctnDt (line 1): '2027-01-29' is in the future" in refusal
         assert "Europe/Zurich" in refusal
         assert bank.payments.paid == []
 

@@ -107,7 +107,7 @@ async def test_truncated_xml_is_rejected_only_after_a_wait(bank, undetectable):
     await after(bank, 1)
     (answer,) = rejections(bank)
     assert "<Ref>day.xml</Ref>" in answer
-    assert "answers to its earlier content stand" in answer
+    assert "Responses to its earlier content remain valid" in answer
 
 
 async def test_a_file_that_replaces_the_one_just_read_is_not_deleted(bank, monkeypatch):

@@ -47,7 +47,7 @@ async def test_after_a_crash_only_the_same_gateway_starts_before_the_lease_expir
 async def test_the_account_changes_only_while_no_message_is_open(bank):
     await start(bank, A)
     await bank.take(payment(*uetrs(1)))
-    with pytest.raises(OperationalError, match="open messages"):
+    with pytest.raises(OperationalError, match="unfinished messages"):
         await start(bank, A_SECOND)
     await bank.work()
     await start(bank, A_SECOND)
@@ -65,7 +65,7 @@ async def test_a_store_that_two_banks_shared_is_refused_while_messages_are_open(
     for identity, uetr in zip((A, B), uetrs(2), strict=True):
         await signed_by_an_earlier_release(bank, identity, uetr)
     for identity in (A, B):
-        with pytest.raises(OperationalError, match="open messages"):
+        with pytest.raises(OperationalError, match="unfinished messages"):
             await start(bank, identity)
     await bank.work()
     await start(bank, B)

@@ -24,7 +24,7 @@ async def test_a_file_that_is_bad_at_its_end_pays_nothing(tmp_path, database):
     async with hub(tmp_path, database) as bank:
         taken = await bank.take(*map(payment, uetrs(3)), payment(uetrs(4)[3], "12.505"))
         await bank.work()
-        assert "has more than the 2 decimals of EUR" in taken.bad.sentence
+        assert "too many decimal places: EUR allows 2" in taken.bad.sentence
         assert bank.payments.paid == []
         again = await bank.take(*map(payment, uetrs(3)))
         assert (again.new, again.repeated) == (3, [])
@@ -91,7 +91,7 @@ async def test_orders_under_the_id_of_another_message_are_refused_together(tmp_p
     async with hub(tmp_path, database) as bank:
         await bank.take(text)
         taken = await bank.take(text.replace("Anna Blau", "Anna Rot"))
-        assert "MsgId was used before" in taken.bad.sentence
+        assert "MsgId was already used" in taken.bad.sentence
         await bank.work()
         assert len(bank.payments.paid) == 2
 

@@ -147,7 +147,7 @@ async def test_a_file_that_cannot_be_taken_holds_up_no_other(bank, monkeypatch, 
     await bank.look()
     await bank.work()
     assert bank.statuses() == {second: "ACSC"}
-    assert "a file stays in" in bank.inbox.trouble
+    assert "cannot process a file in" in bank.inbox.trouble
     (bank.folder / "in" / "1.xml").unlink()
     await bank.look()
     assert bank.inbox.trouble == ""

@@ -38,7 +38,7 @@ def desk_of(hub, key):
 async def test_a_card_that_was_made_is_known_at_another_bank_by_its_file(town, tmp_path):
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         desk = desk_of(birch, BIRCH)
-        with pytest.raises(Refused, match="--address is missing"):
+        with pytest.raises(Refused, match="--address is required"):
             await desk.make_card("", new_keys=False, add_to=None)
         card, file, missing = await desk.make_card(ADDRESS, new_keys=False, add_to=None)
         assert (card.bank, card.url, card.tls_key_hash, missing) == (BIRCH, ADDRESS, birch.tls, 0)
@@ -58,7 +58,7 @@ async def test_a_card_that_was_made_is_known_at_another_bank_by_its_file(town, t
             renewed.sealing_key,
             card.sealing_key,
         ]
-        with pytest.raises(Refused, match="not a key of any bank's root account"):
+        with pytest.raises(Refused, match="not a current key of any bank's root account"):
             await desk_of(birch, 99).make_card(ADDRESS, new_keys=False, add_to=None)
 
 

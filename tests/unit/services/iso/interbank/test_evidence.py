@@ -23,7 +23,7 @@ async def test_both_banks_show_the_same_message_and_a_changed_one_does_not_verif
     payer, payee, id_ = town.root(ALDER), town.root(BIRCH), b"\1" * 32
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
-        with pytest.raises(Refused, match="no message for a settled payment"):
+        with pytest.raises(Refused, match="no interbank message for a settled payment"):
             await alder.books.ask(prove, alder.vault, [id_])
         town.seal(town.pays(payer, payee, 1250_75, "EUR", id_, payload_root=root))
         await alder.follow()

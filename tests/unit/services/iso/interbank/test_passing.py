@@ -53,7 +53,7 @@ async def test_the_same_message_again_gets_the_same_root_and_another_one_is_refu
         other = handed(town, payer, payee, message=message(Blau="Rot", Petit="Grand"))
         (refused,) = await alder.passing.hand_over(BIRCH, [other])
         assert refused == NotHanded(
-            "AM05", "another message came for this payment before, and that one counts"
+            "AM05", "a different message was already accepted for this payment"
         )
         assert await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)]) == first
 
@@ -68,7 +68,7 @@ async def test_many_payments_go_in_few_requests_and_each_gets_its_own_answer(
         many[4] = handed(town, payer, payee, 5, amount_minor=1250_74)
         roots = await alder.passing.hand_over(BIRCH, many)
         assert roots[4] == NotHanded(
-            "AM09", "the message is about 1250.75 EUR, and the payment about 1250.74 EUR"
+            "AM09", "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR"
         )
         assert len({*roots} - {roots[4]}) == 6
 

@@ -48,17 +48,17 @@ async def test_an_envelope_counts_only_as_it_was_made_and_for_the_bank_that_it_w
 ):
     async with hubs(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
         whole = sealed(alder, birch.card, payment_of(town))
-        assert "is for bank" in await refusal(cedar, whole)
+        assert "is addressed to bank" in await refusal(cedar, whole)
         for cut in (0, 1, 500, len(whole) - 1):
             await refusal(birch, whole[:cut])
         await refusal(birch, whole + b"\0")
 
         sent = ENVELOPE.decode(whole)
         seen = structs.replace(sent, card=cedar.card)  # another bank hands in what it has seen
-        assert "not signed by the hub" in await refusal(birch, ENVELOPE.encode(seen))
-        assert "between other banks" in await refusal(birch, signed_again(seen, cedar))
+        assert "signature does not match" in await refusal(birch, ENVELOPE.encode(seen))
+        assert "different pair of banks" in await refusal(birch, signed_again(seen, cedar))
         turned = structs.replace(sent, sealed=sent.sealed[:-1] + bytes([sent.sealed[-1] ^ 1]))
-        assert "does not open" in await refusal(birch, signed_again(turned, alder))
+        assert "cannot decrypt" in await refusal(birch, signed_again(turned, alder))
         other_key = structs.replace(birch.card, sealing_key=cedar.card.sealing_key)
         strange = sealed(alder, other_key, payment_of(town))
         assert "does not have" in await refusal(birch, strange)
@@ -69,7 +69,7 @@ async def test_only_the_keys_that_a_bank_has_today_say_which_hub_is_its_own(town
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         town.seal(town.replaces_keys(town.root(BIRCH), 77))
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
-        assert (end.code, "ask that bank for a new card" in end.sentence) == ("", True)
+        assert (end.code, "ask that bank for a new descriptor" in end.sentence) == ("", True)
         birch.known_key = 77
         await alder.cards.know(birch.renew_card(2))
         (root,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
@@ -82,12 +82,15 @@ async def test_cards_of_strangers_and_older_ones_are_refused_with_a_reason(town,
         await alder.cards.know(new)
         later = town.now_ms + 3_600_000
         for card, why in (
-            (old, "has a newer card"),
+            (old, "descriptor is outdated"),
             (structs.replace(new, made_ms=6), "0 of the 1 signatures"),
             (structs.replace(new, chain=7), "another network"),
             (birch.sign(structs.replace(new, made_ms=later)), "in the future"),
-            (birch.sign(structs.replace(new, url="http://127.0.0.1:80")), "no hub's address"),
-            (birch.sign(structs.replace(new, sealing_key=bytes(32))), "card of the same moment"),
+            (
+                birch.sign(structs.replace(new, url="http://127.0.0.1:80")),
+                "not a valid gateway address",
+            ),
+            (birch.sign(structs.replace(new, sealing_key=bytes(32))), "the same creation time"),
         ):
             with pytest.raises(Refused, match=why):
                 await alder.cards.know(card)
@@ -105,7 +108,7 @@ async def test_new_keys_are_known_by_themselves_and_what_is_sealed_for_old_ones_
         (root,) = await alder.passing.hand_over(BIRCH, [payment_of(town, 2)])
         assert isinstance(root, bytes)
         late = sealed(alder, new, payment_of(town, 3), before)
-        assert "has a newer card" in await refusal(birch, late)
+        assert "descriptor is outdated" in await refusal(birch, late)
 
 
 async def test_a_hub_that_has_moved_is_called_only_after_a_person_has_agreed(town, tmp_path):
@@ -113,7 +116,7 @@ async def test_a_hub_that_has_moved_is_called_only_after_a_person_has_agreed(tow
         moved = birch.renew_card(2, url="https://127.0.0.1:1")
         await alder.cards.meet(moved)
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
-        assert "says that it is at https://127.0.0.1:1 now" in end.sentence
+        assert "the unapproved address https://127.0.0.1:1;" in end.sentence
         await alder.cards.know(moved)
         assert await alder.cards.to_call(BIRCH) == moved
 
@@ -121,11 +124,11 @@ async def test_a_hub_that_has_moved_is_called_only_after_a_person_has_agreed(tow
 async def test_a_hub_without_a_card_and_one_that_does_not_answer_may_be_tried_again(town, tmp_path):
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (end,) = await alder.passing.hand_over(CEDAR, [payment_of(town)])
-        why = "the hub of bank 4 is not known: ask that bank for its card, then `tallystick iso trust FILE`"
+        why = "the gateway of bank 4 is unknown; get its descriptor and run `tallystick iso trust FILE`"
         assert end == NotHanded("", why)
         await birch.runner.cleanup()
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
-        assert (end.code, "cannot be reached" in end.sentence) == ("", True)
+        assert (end.code, "cannot reach" in end.sentence) == ("", True)
 
 
 async def test_nothing_is_said_to_another_key_and_no_redirect_is_followed(
@@ -165,6 +168,6 @@ async def test_whoever_sends_too_much_or_too_slowly_is_cut_off(town, tmp_path, m
                 return (await said.json(content_type=None))["detail"]
 
         async with aiohttp.ClientSession() as session:
-            assert "has at most" in await answer(large())
+            assert "exceeds the limit" in await answer(large())
             monkeypatch.setattr("tallystick.services.iso.interbank.receiver.READ_S", 0.05)
-            assert "did not come within" in await answer(endless())
+            assert "was not received within" in await answer(endless())
