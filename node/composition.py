@@ -91,7 +91,7 @@ _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
-class AssembledNode:
+class Composed:
     """An assembled node that has not been started. Start `parts` in order and stop them in
     reverse.
     """
@@ -125,7 +125,7 @@ class _Listener:
         self.port = await self.server.start(self.host, self.wanted_port)
 
 
-def compose_node(config: NodeConfig, clock: Clock | None = None) -> AssembledNode:
+def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
     the configuration, keys or data are unusable.
     """
@@ -177,7 +177,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> AssembledNod
         return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
 
 
-def compose_observer(config: NodeConfig, clock: Clock | None = None) -> AssembledNode:
+def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
     """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
     has no vote key.
     """
@@ -351,7 +351,7 @@ class _SharedComponents:
         opened: ExitStack,
         more: tuple[NodeComponent, ...],
         wait_halted: Callable[[], Awaitable[str]],
-    ) -> AssembledNode:
+    ) -> Composed:
         """Put the components in startup order: storage, the driver, then peers and the API.
         `opened` closes the files.
 
@@ -376,7 +376,7 @@ class _SharedComponents:
             NodeComponent("api", listener.start, listener.server.stop),
         )
         reread = self._rereading.ask
-        return AssembledNode(self.config, driver, self.links, listener, parts, wait_halted, reread)
+        return Composed(self.config, driver, self.links, listener, parts, wait_halted, reread)
 
     async def _reserve(self) -> None:
         try:

@@ -13,12 +13,12 @@ __version__ = "0.2.0"
 """The package version. File formats and the node protocol are versioned separately."""
 
 if TYPE_CHECKING:
+    from tallystick import errors
     from tallystick.network.proofs.json_format import absence_to_bytes, receipt_to_bytes
     from tallystick.network.proofs.non_inclusion import Absence, verify_absence
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
-    from tallystick.wallet import errors
     from tallystick.wallet.blocking import BlockingWallet
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core import outcomes
@@ -101,7 +101,7 @@ _HOMES = {
 """Maps each module to the public names that it defines."""
 
 _MODULES = {
-    "errors": "tallystick.wallet.errors",
+    "errors": "tallystick.errors",
     "outcomes": "tallystick.wallet.core.outcomes",
     "web3": "tallystick.web3",
 }

@@ -23,6 +23,9 @@ from tallystick.wallet.errors import (
     WrongNetwork,
 )
 
+# Reachable as `tallystick.errors.NAME` in earlier releases, but not part of the documented API.
+from tallystick.wallet.errors import HINTS, P, from_problem, from_refused, own_errors  # noqa: F401  # isort: skip
+
 __all__ = [
     "Archived",
     "BadFile",

@@ -36,7 +36,7 @@ from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.composition import AssembledNode, compose_node, compose_observer
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.server.auth.tokens import Scope
 from tallystick.wallet.argument_checks import account_from
@@ -93,7 +93,7 @@ class RunningNetwork:
         )
         found(self.plan, unix_ms())
         self.file = NetworkFile.load(folder)
-        self._nodes: dict[str, AssembledNode] = {}
+        self._nodes: dict[str, Composed] = {}
         self._books: RunningBooks | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
@@ -283,7 +283,7 @@ class RunningNetwork:
         entry = next(each for each in self.file.genesis.participants if each.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
-    def node(self, name: str) -> AssembledNode:
+    def node(self, name: str) -> Composed:
         """Return a running node, for inspection.
 
         Args:
@@ -371,10 +371,8 @@ class RunningNetwork:
         self._thread.join(START_S_MAX)
         self._loop.close()
 
-    def _start(
-        self, name: str, compose: Callable[[NodeConfig], AssembledNode], config: Path
-    ) -> None:
-        async def begin() -> AssembledNode:
+    def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
+        async def begin() -> Composed:
             composed = compose(load_config(config))
             for part in composed.parts:
                 await part.start()

@@ -279,13 +279,12 @@ HINTS = {
     RejectReason.NOT_CONFIRMED: "Try again: the validators are electing a leader, or too few are online. Omit --confirmed "
     "to read the latest proven state.",
     RejectReason.BAD_SIGNATURE: "Check that the key, the account and the genesis file belong together.",
-    RejectReason.WRONG_KEYS: "Sign with the account's current keys and the same id, so that nothing is paid twice.",
     RejectReason.UNAUTHENTICATED: "Provide a token (--token-file) or a client certificate that the node accepts.",
     RejectReason.FOREIGN_ACCOUNT: "The token is not valid for this account: it belongs to another participant or is bound to other accounts.",
     RejectReason.FORBIDDEN: "Use a token with the scope named in the message.",
     RejectReason.BAD_KEY: "A public key must be 66 hex digits, as printed by `tallystick keys new`.",
     RejectReason.WRONG_KEYS: "`tallystick account show ACCOUNT` lists the account's current keys. Sign with one of "
-    "them, using --keystore and --account.",
+    "them, using --keystore and --account, and keep the same id so that nothing is paid twice.",
     RejectReason.UNKNOWN_ACCOUNT: _AN_ACCOUNT,
     RejectReason.UNKNOWN_CREDITOR: _AN_ACCOUNT,
     RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` shows the payment that used this id. A different "

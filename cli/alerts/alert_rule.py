@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-MANUAL: Final = "docs/operations/alert-runbooks.md"
+MANUAL: Final = "docs/operating/alarms.md"
+"""Default runbook link. Deployed alert rules contain this path, so the page must not move."""
 """Repository path of the runbook, which has a section for each alert. A bank may host it
 elsewhere.
 """
@@ -42,7 +43,7 @@ class Alarm:
     """A Prometheus alerting rule. Its texts may contain templates such as `{{ $labels.node }}`."""
 
     name: str
-    """The alert name, which is also its heading in docs/operations/alert-runbooks.md."""
+    """The alert name, which is also its heading in docs/operating/alarms.md."""
     severity: Severity
     expression: str
     """A PromQL expression that returns one sample per problem."""

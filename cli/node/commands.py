@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
 if TYPE_CHECKING:
-    from tallystick.node.composition import AssembledNode
+    from tallystick.node.composition import Composed
 
 node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
 observer_app = typer.Typer(no_args_is_help=True)
@@ -170,7 +170,7 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 
 
 def _run(
-    compose: Callable[[NodeConfig], "AssembledNode"], path: Path, join: bool, as_json: bool
+    compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
 ) -> None:
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.log_writer import LogOutput, detach_output
@@ -183,7 +183,7 @@ def _run(
 
         join_first(settings, as_json)
 
-    async def build() -> "AssembledNode":
+    async def build() -> "Composed":
         return compose(settings)
 
     address = f"https://{HostPort(settings.api_host, settings.api_port)}"

@@ -20,7 +20,7 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api.dependencies import Network
-from tallystick.node.composition import AssembledNode, compose_node, compose_observer
+from tallystick.node.composition import Composed, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.wallet.keys import keystore
 from tests.security.bad_inputs import Target, witness_of
@@ -39,7 +39,7 @@ class RealNetwork:
         self.network = Network(founded.genesis)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
-        self._running: list[AssembledNode] = []
+        self._running: list[Composed] = []
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -55,10 +55,8 @@ class RealNetwork:
         self._thread.join()
         self._loop.close()
 
-    def start(
-        self, compose: Callable[[NodeConfig], AssembledNode], config: NodeConfig
-    ) -> AssembledNode:
-        async def begin() -> AssembledNode:
+    def start(self, compose: Callable[[NodeConfig], Composed], config: NodeConfig) -> Composed:
+        async def begin() -> Composed:
             composed = compose(config)
             for part in composed.parts:
                 await part.start()
@@ -68,7 +66,7 @@ class RealNetwork:
         self._running.append(composed)
         return composed
 
-    def stop(self, composed: AssembledNode) -> None:
+    def stop(self, composed: Composed) -> None:
         async def end() -> None:
             for part in reversed(composed.parts):
                 await part.stop()
@@ -84,7 +82,7 @@ class RealNetwork:
             self.start(compose_observer, replace(config, api_port=0, peers=(peer,)))
         )
 
-    def edge_of(self, composed: AssembledNode) -> Edge:
+    def edge_of(self, composed: Composed) -> Edge:
         pem = composed.config.tls_certificate.read_text()
         return Edge("127.0.0.1", composed.api.port, pem)
 

@@ -198,7 +198,14 @@ def problem(
     pages = request.app[SHARED]
     status = _STATUS.get(reason, 400)
     page = pages.rendering.page(
-        request, "problem.html", pages.now_ms(), identity, status=status, kind=status, detail=detail
+        request,
+        "problem.html",
+        pages.now_ms(),
+        identity,
+        status=status,
+        kind=status,
+        detail=detail,
+        explained=reason is RejectReason.FORBIDDEN and bool(detail),
     )
     if status in (429, 503):
         page.headers[hdrs.RETRY_AFTER] = str(RETRY_AFTER_S)

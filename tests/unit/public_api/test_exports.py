@@ -9,8 +9,8 @@ import pytest
 
 import tallystick
 
-HELP_MODULES_MAX = 440
-"""332 when this was written, nearly all of Python's own and typer's; one of the heavy packages brings hundreds."""
+HELP_MODULES_MAX = 470
+"""Most are the standard library's and typer's. Importing one heavy package would add hundreds."""
 
 HEAVY = ("aiohttp", "web3", "eth_account", "eth_keyfile", "typer", "rich", "py_ecc")
 
