@@ -36,6 +36,7 @@ class PeerConfig:
     observer.
     """
     name: str
+    """The peer's display name."""
     tls_key_hash: str
     """SHA-256 of the peer's TLS SubjectPublicKeyInfo, as 64 hex digits."""
     certificate: Path
@@ -47,6 +48,7 @@ class PeerConfig:
     port: int = 0
     """TCP port; 0 when `host` is empty."""
     role: Role = "member"
+    """`member` if the peer is a validator, otherwise `observer`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +97,7 @@ class NodeConfig:
     name: str
     """Display name used in logs and status output."""
     genesis: Path
+    """The network's genesis file."""
     tls_key: Path
     """This node's private TLS key (PEM, mode 0600). Do not share it between nodes."""
     tls_certificate: Path
@@ -103,6 +106,7 @@ class NodeConfig:
     """The database folder. It must be on a disk that honors fsync."""
 
     role: Role = "member"
+    """`member` for a validator, or `observer` for a read-only node."""
     vote_key: Path | None = None
     """The Ed25519 vote key (unencrypted PKCS#8 PEM, mode 0600). Validators only."""
     checkpoint_key: Path | None = None
@@ -120,6 +124,7 @@ class NodeConfig:
     only for tests.
     """
     peers: tuple[PeerConfig, ...] = ()
+    """The other validators and observers that this node communicates with."""
     peer_host: str = "127.0.0.1"
     """Listen address for peers, loopback by default. `::` means all IPv4 and IPv6 addresses. Unused
     by observers.

@@ -100,6 +100,7 @@ class BooksConfig:
     metrics_open: bool = False
     """Serve metrics without authentication to clients on this machine."""
     log_level: LogLevel = "info"
+    """Minimum level to log."""
 
 
 def load_config(path: Path) -> BooksConfig:

@@ -60,15 +60,12 @@ def good(folder: Path) -> NodeConfig:
     return load(folder, MEMBER + PEER.format(hash="ab" * 32))
 
 
-def test_operators_find_every_setting_in_their_document() -> None:
-    root = Path(__file__).resolve().parents[3]
-    table = (root / "docs/operations/run-a-node.md").read_text("utf-8").split("| setting |")[1]
-    rows = table.split("\n\n")[0]
+def test_the_settings_reference_lists_every_setting() -> None:
+    page = (Path(__file__).resolve().parents[3] / "docs/reference/settings.md").read_text("utf-8")
+    section = page.split("\n## `node.toml`")[1].split("\n## ")[0]
     settings = [each.name for kind in (NodeConfig, StorageConfig, PeerConfig) for each in fields(kind)]  # fmt: skip
-    held_otherwise = {"source", "storage", "peers"}
-    assert [
-        name for name in settings if f"`{name}`" not in rows and name not in held_otherwise
-    ] == []
+    missing = {name for name in settings if f"| `{name}` |" not in section}
+    assert missing == {"source", "storage", "peers"}  # the file's own path, and two tables
 
 
 def test_a_small_file_is_enough_and_paths_are_relative_to_it(folder: Path) -> None:
@@ -304,4 +301,4 @@ def test_every_setting_says_what_it_is() -> None:
         for entry in fields(NodeConfig)
         if '"""' not in body.split(f"    {entry.name}:", 1)[1].split("\n    ", 2)[1]
     ]
-    assert unexplained == ["genesis", "role", "peers"]
+    assert unexplained == []

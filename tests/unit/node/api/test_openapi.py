@@ -75,10 +75,12 @@ def test_the_plain_form_names_fields_and_writes_bytes_as_hex() -> None:
     shown = plain(examples.genesis())
     assert shown["members"][0]["vote_key"] == examples.genesis().members[0].vote_key.hex()
     assert plain({1: (b"\x01", None, True)}) == {"1": ["01", None, True]}
-    with pytest.raises(TypeError, match="no JSON form for object"):
+    with pytest.raises(TypeError, match="cannot convert object to JSON"):
         plain(object())
 
 
-def test_every_route_stands_on_the_page_for_people() -> None:
-    page = (Path(__file__).resolve().parents[4] / "docs/reference/node-api.md").read_text("utf-8")
+def test_the_reference_lists_every_route() -> None:
+    page = (Path(__file__).resolve().parents[4] / "docs/reference/node-routes.md").read_text(
+        "utf-8"
+    )
     assert [route.path for route in ROUTES if f"{route.path}`" not in page] == []
