@@ -57,7 +57,7 @@ def test_payer_and_settle_by_may_stand_in_the_file() -> None:
     [
         (
             f"#REF!,{CREDITOR.hex()},4.00,USD",
-            "line 2, column 1 (id): '#REF!' is a spreadsheet's error",
+            "line 2, column 1 (id): '#REF!' is a spreadsheet error",
         ),
         (f",{CREDITOR.hex()},4.00,USD", "line 2, column 1 (id): is empty"),
         (
