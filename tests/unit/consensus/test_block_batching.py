@@ -1,4 +1,6 @@
-"""When a block is due: at once under light load, in larger blocks under heavy load, full blocks always."""
+"""Tests for block batching: blocks are proposed immediately under light load or when full, and grow
+larger under heavy load.
+"""
 
 from tallystick.consensus.block_batching import (
     GAP_MS_MAX,

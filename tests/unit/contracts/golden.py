@@ -1,7 +1,9 @@
-"""A short history that must execute to the same bytes for ever: every kind, every reason of the day, three hours.
+"""A golden three-hour ledger history that must always execute to the same bytes.
 
-`python -m tests.unit.contracts.golden` prints it as JSON. A difference to `golden_v1.json` means that old blocks no longer
-replay; a new release may add a file beside it, never change it.
+It covers every transaction type and rejection reason that existed when it was recorded.
+`python -m tests.unit.contracts.golden` prints it as JSON. Any difference from `golden_v1.json`
+means that old blocks no longer replay. A release may add another file but must never change that
+one.
 """
 
 import json
@@ -24,7 +26,7 @@ from tests.unit.contracts.ledger import (
 
 
 def history() -> dict[str, list[dict[str, object]]]:
-    """Every block's outcomes and writes in hexadecimal, in the order in which execution gave them."""
+    """Return each block's outcomes and writes as hex, in execution order."""
     ledger = Ledger()
     opened = _play(ledger, *_opening(ledger))
     alice, bob = (name for name, account in ledger.accounts.items() if account.serial == 1)

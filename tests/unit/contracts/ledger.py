@@ -1,6 +1,7 @@
-"""A ledger in memory behind the contracts' real port, and short words to write payments with.
+"""An in-memory ledger that implements the contracts' state interface, with helpers for building
+transactions.
 
-Digests and body ids are fakes: the contracts never look inside them.
+Digests and body ids are fake, because the contracts treat them as opaque.
 """
 
 from collections.abc import Sequence
@@ -53,11 +54,13 @@ from tests.deciding import money_of
 T = TypeVar("T", bound=Transaction)
 HOUR_MS = 3_600_000
 START_MS = 480_000 * HOUR_MS
-"""A full hour, so that tests can count buckets."""
+"""The start time. It is on the hour so that tests can count hourly buckets."""
 
 CENTRAL_BANK, BANK_A, BANK_B = ParticipantId(1), ParticipantId(2), ParticipantId(3)
 CAP, LIMIT = 500, 1_000
-"""Limits of tier 2 in USD, in cents; EUR has ten times as much, tier 3 a hundred times."""
+"""Tier 2 limits in USD cents. The EUR limits are 10 times higher, and the tier 3 limits 100 times
+higher.
+"""
 
 
 def h(*parts: object) -> bytes:
@@ -65,7 +68,7 @@ def h(*parts: object) -> bytes:
 
 
 def key_of(name: str) -> bytes:
-    """33 bytes that look like a compressed key."""
+    """Return 33 bytes in the format of a compressed public key."""
     return b"\x02" + h("key", name)
 
 
@@ -90,7 +93,7 @@ PARAMETERS = Parameters(
     block_transactions_max=2_000,
     block_work_max=40_000,
 )
-"""Written out: the golden history's genesis must not change with a default."""
+"""Explicit parameters, so that a changed default does not alter the golden history's genesis."""
 
 
 def genesis_of(
@@ -119,7 +122,7 @@ def genesis_of(
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """A transaction as admission would hand it on."""
+    """A transaction that has passed admission checks."""
 
     transaction: Transaction
     body_id: BodyId
@@ -131,7 +134,9 @@ class Checked:
 
 
 def checked(transaction: Transaction) -> Checked:
-    """Fake names with the real dependence: the digest does not cover witnesses, the body id does."""
+    """Attach a fake digest and body id. As with the real ones, only the body id covers the
+    signatures.
+    """
     fields = transaction.__struct_fields__
     signed = [getattr(transaction, name) for name in fields if name != "witnesses"]
     digest = h("digest", type(transaction).__name__, *signed)
@@ -144,16 +149,18 @@ def signed_by(*names: str) -> tuple[Witness, ...]:
 
 @dataclass
 class Ledger:
-    """`StateReader` over plain dicts; `play` makes a block, checks it, executes it and keeps its writes."""
+    """A `StateReader` backed by dicts. `play` builds, validates and executes a block, then applies
+    its writes.
+    """
 
     genesis: Genesis = field(default_factory=genesis_of)
     accounts: dict[bytes, Account] = field(default_factory=dict)
     records: dict[bytes, bytes] = field(default_factory=dict)
     ids: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
-    """account ‖ id → (time of the block that took it, digest)."""
+    """Maps account ‖ id to (time of the block that used the id, digest)."""
     bodies: set[bytes] = field(default_factory=set)
     windows: dict[int, list[bytes]] = field(default_factory=dict)
-    """Start of a window in ms → its entries, in the order in which they were consumed."""
+    """Maps a window's start time in ms to its entries, in the order they were consumed."""
     height: int = 0
     time_ms: int = START_MS
     counter: int = 0
@@ -215,11 +222,11 @@ class Ledger:
         return [OUTCOME.decode(leaf) for leaf in result.outcomes]
 
     def raise_to(self, level: int) -> None:
-        """Go on at this level, as if its raise had settled."""
+        """Switch to protocol level `level` as if the upgrade had settled."""
         now = MEMBERSHIP.decode(self.records[MEMBERS_KEY])
         self.records.update(records_of(LEVELS[level], now))
 
-    # -- short words --
+    # -- transaction builders --
 
     def root(self, participant: ParticipantId) -> AccountId:
         return account_id(self.chain, participant, 0)
@@ -308,7 +315,7 @@ class Ledger:
         asset: str = "USD",
         until_ms: int | None = None,
     ) -> Payment:
-        """A payment that may wait."""
+        """Build a payment that may be held for review."""
         return Payment(
             chain=self.chain,
             lane=0,
@@ -325,7 +332,7 @@ class Ledger:
         )
 
     def says(self, kind: type[T], account: bytes, *signers: str, **own: object) -> T:
-        """Any other kind, with an envelope of its own."""
+        """Build a transaction of type `kind` with a fresh envelope."""
         envelope: dict[str, object] = {
             "chain": self.chain,
             "lane": 0,
@@ -343,7 +350,7 @@ class Ledger:
         )
 
     def lets_people_decide(self, up_to_minor: int, asset: str = "USD", tier: int = 2) -> None:
-        """The governor sets rule R02."""
+        """Set the limit of rule R02, signed by the governor."""
         limit = NewLimit(2, asset, tier, up_to_minor, 0, bytes(32))
         change = {"limits": (limit,), "tiers": (), "assets": (), "roles": ()}
         (outcome,) = self.play(self.says(Change, self.root(CENTRAL_BANK), "cb", **change))
@@ -359,7 +366,9 @@ def reason_of(outcome: Outcome) -> RejectReason | None:
 
 @dataclass
 class Town:
-    """A ledger with Alice at bank a and Bob at bank b, tier 2, and money in both currencies with Alice."""
+    """A test ledger with tier 2 accounts for Alice at bank a and Bob at bank b. Alice has funds in
+    both currencies.
+    """
 
     ledger: Ledger
     alice: bytes

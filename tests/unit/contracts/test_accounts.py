@@ -1,4 +1,6 @@
-"""An account's keys can be replaced: by itself, and by the root account of its participant."""
+"""Tests for replacing an account's keys, either by the account itself or by its participant's root
+account.
+"""
 
 from tallystick.contracts.state_machine import check_block, work_of
 from tallystick.network.wire.ids import AccountId, ParticipantId
@@ -8,7 +10,9 @@ from tests.unit.contracts.ledger import BANK_A, BANK_B, Ledger, h, reason_of, si
 
 
 def replaces(ledger: Ledger, signer: str, account: bytes, holder: bytes, *names: str) -> ReplaceKeys:  # fmt: skip
-    """`signer` signs for `account` that `holder` has the keys of `names` from now on, all of which must sign."""
+    """Build a transaction from `account`, signed by `signer`, that gives `holder` the keys of
+    `names`. All of the new keys are then required to sign.
+    """
     keys = tuple(sorted(witness.key for witness in signed_by(*names)))
     return ReplaceKeys(
         chain=ledger.chain,

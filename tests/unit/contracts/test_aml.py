@@ -1,4 +1,6 @@
-"""R01 and R04 at threshold -1, =, +1; hours rolling over; two currencies; what is missing; what the receipt says."""
+"""Tests for AML rules R01 and R04: threshold boundaries, hourly rollover, multiple currencies,
+missing limits and the findings in receipts.
+"""
 
 import pytest
 
@@ -141,7 +143,9 @@ def test_two_currencies_have_windows_and_limits_of_their_own(place: Town) -> Non
 def test_an_hour_is_forgotten_when_the_hour_24_later_has_ended(
     place: Town, minutes_later: int, remembered: bool
 ) -> None:
-    """Paid at half past: remembered for 24 hours in full and for at most 59 minutes more, never for less."""
+    """A payment made at half past the hour counts for at least 24 hours and at most 59 minutes
+    longer.
+    """
     sent_ms = START_MS + HOUR_MS // 2
     pay(place, 500, at_ms=sent_ms)
     outcome = pay(place, 1, at_ms=sent_ms + minutes_later * 60_000)
@@ -156,7 +160,7 @@ def test_the_last_millisecond_of_an_hour_is_still_that_hour(place: Town) -> None
 
 
 def remembered(place: Town) -> int:
-    """Earlier hours in which Alice paid."""
+    """Return the number of earlier hourly buckets in Alice's USD window."""
     window = place.ledger.accounts[place.alice].window("USD")
     return 0 if window is None else len(window.earlier)
 
@@ -179,7 +183,7 @@ def test_blocks_of_equal_time_add_up(place: Town) -> None:
     assert reason_of(pay(place, 1)) is RejectReason.ROLLING_TOTAL
 
 
-# -- what is missing --
+# -- missing limits --
 
 
 @pytest.mark.control("AML missing input", "where a rule has no limit, nothing leaves")
@@ -201,7 +205,7 @@ def test_a_limit_of_zero_is_a_limit_and_not_a_missing_one() -> None:
     assert reason_of(pay(town(genesis_of(zero)), 1)) is RejectReason.CAP_PER_PAYMENT
 
 
-# -- evaluation by itself --
+# -- rule evaluation in isolation --
 
 
 def test_a_saturated_sum_exceeds_every_limit_and_never_raises() -> None:
@@ -245,7 +249,7 @@ def test_the_record_of_rules_does_not_depend_on_their_order_in_genesis() -> None
     assert record_of(entries) == record_of(reversed(entries))
 
 
-# -- in words --
+# -- human-readable findings --
 
 
 @pytest.mark.control(

@@ -1,4 +1,6 @@
-"""Windows close oldest first, a bounded share with each block, and their trees hold exactly what was consumed in them."""
+"""Tests that expiry windows close oldest first, with limited work per block, and that each window's
+tree contains exactly its consumed entries.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -36,12 +38,14 @@ from tests.unit.contracts.ledger import (
 
 WINDOW_MS = PARAMETERS.window_ms
 SHARE = 3
-"""Leaves that one block hashes here: as many as it may order."""
+"""The number of leaves hashed per block in these tests, equal to the block's transaction limit."""
 
 
 @pytest.fixture
 def place() -> Town:
-    """Alice has money; the four transactions of the town itself have been closed away."""
+    """Return a ledger in which Alice has funds and the window of the four setup transactions is
+    closed.
+    """
     place = town(genesis_of(parameters=replace(PARAMETERS, block_transactions_max=SHARE)))
     ledger = place.ledger
     ledger.play(at_ms=START_MS + WINDOW_MS)
@@ -51,7 +55,7 @@ def place() -> Town:
 
 
 def pay(place: Town, until_ms: int, count: int) -> None:
-    """As many payments with this deadline, one block each."""
+    """Make `count` payments with deadline `until_ms`, one per block."""
     for _ in range(count):
         place.ledger.play(place.ledger.pays(place.alice, place.bob, 1, "alice", until_ms=until_ms))
 
@@ -61,7 +65,9 @@ def mark(ledger: Ledger) -> WindowsMark:
 
 
 def closed(ledger: Ledger, start_ms: int) -> ClosedWindow | None:
-    """The closed window's record, whose root must be that of its entries; None while it is open."""
+    """Return the closed window's record after checking its Merkle root, or None if the window is
+    still open.
+    """
     value = ledger.records[window_key(start_ms)]
     if len(value) and value[0] == 0x93:
         OPEN_WINDOW.decode(value)
@@ -94,7 +100,8 @@ def test_an_entry_says_by_what_authority_it_was_consumed(place: Town) -> None:
         each.account + each.id + each.digest + flag + each.body_id
         for each, flag in zip(outcomes, flags, strict=True)
     ]
-    # A stranger's copy stands before the place of the digest's own entry, so it hides nothing and feigns nothing.
+    # An unauthorized copy sorts before the position of the digest's real entry, so it can neither
+    # hide nor imitate that entry.
     assert sorted(ledger.windows[until_ms][:2]) == ledger.windows[until_ms][:2]
 
 
@@ -102,7 +109,7 @@ def test_a_window_is_hashed_from_the_block_after_the_one_that_closes_it(place: T
     ledger, start_ms = place.ledger, START_MS + WINDOW_MS
     pay(place, start_ms + WINDOW_MS - 1, 2)
     ledger.play(at_ms=start_ms + WINDOW_MS - 1)
-    ledger.play(at_ms=start_ms + WINDOW_MS)  # the first block with a later time
+    ledger.play(at_ms=start_ms + WINDOW_MS)  # the first block after the window ends
     assert mark(ledger).current_ms == start_ms + WINDOW_MS
     assert closed(ledger, start_ms) is None
     ledger.play()
@@ -143,11 +150,13 @@ def test_one_share_may_close_several_windows(place: Town) -> None:
         ledger.play()
         done.append(sum(closed(ledger, first_ms + at * WINDOW_MS) is not None for at in range(5)))
     assert done == [SHARE, 5]
-    assert mark(ledger).oldest_ms == first_ms + 20 * WINDOW_MS  # nothing was consumed in the rest
+    assert mark(ledger).oldest_ms == first_ms + 20 * WINDOW_MS  # the remaining windows are empty
 
 
 def test_a_long_outage_is_worked_through_window_by_window(place: Town) -> None:
-    """A day of empty windows lies between two that hold something; each block looks at a bounded number."""
+    """A day of empty windows separates two non-empty ones. Each block examines a limited number of
+    windows.
+    """
     ledger = place.ledger
     first_ms = START_MS + 2 * WINDOW_MS
     last_ms = ledger.time_ms + PARAMETERS.max_validity_ms

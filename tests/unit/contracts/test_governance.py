@@ -1,4 +1,6 @@
-"""What people may change on a ledger that runs: each reason to say no, two changes in one block, values that go away and come back."""
+"""Tests for governance changes on a running ledger: each rejection reason, two changes in one
+block, and values that are changed and later restored.
+"""
 
 from dataclasses import dataclass
 
@@ -62,7 +64,9 @@ R01, R04 = 1, 4
 
 @dataclass
 class Office:
-    """A town at level 2, and short words to write changes with. The central bank's root account governs."""
+    """A test ledger at protocol level 2 with helpers for building changes. The central bank's root
+    account is the governor.
+    """
 
     town: Town
 
@@ -77,7 +81,9 @@ class Office:
         account: bytes | None = None,
         signer: str = "cb",
     ) -> Change:
-        """A change of these parts, sorted, by the governor unless another account is named."""
+        """Build a `Change` from the given parts, sorted. The governor signs it unless another
+        account is given.
+        """
         of = lambda kind: [each for each in parts if isinstance(each, kind)]  # noqa: E731
         return Change(
             self.ledger.chain,
@@ -96,7 +102,7 @@ class Office:
     def limit(
         self, limit_minor: int, rule: int = R01, asset: str = "USD", tier: int = 2, at: int = 0
     ) -> NewLimit:
-        """Replaces what stands there now."""
+        """Build a limit that replaces the current one."""
         now = latest(limits_in(self.ledger.records[RULES_KEY])).get((rule, asset, tier))
         return NewLimit(rule, asset, tier, limit_minor, at, replaced(now))
 
@@ -114,7 +120,7 @@ class Office:
         return [reason_of(outcome) for outcome in self.ledger.play(*transactions)]
 
     def pays(self, amount_minor: int, asset: str = "USD") -> RejectReason | None:
-        """Alice pays Bob in a block of its own."""
+        """Pay from Alice to Bob in a separate block, and return the rejection reason, if any."""
         return self.said(
             self.ledger.pays(self.alice, self.bob, amount_minor, "alice", asset=asset)
         )[0]
@@ -254,7 +260,9 @@ def test_limits_are_refused_for_each_reason(office: Office) -> None:
 
 
 def test_a_ledger_keeps_a_thousand_limits_and_no_more(office: Office) -> None:
-    """Each decision waits for a later height than the one before, so none can be dropped."""
+    """Each change takes effect at a later height than the previous one, so none can be
+    discarded.
+    """
     waiting = tuple(
         Limit(R01, version, 1_000_000 + version, "USD", 2, 1) for version in range(1, LIMITS_MAX)
     )
@@ -264,7 +272,7 @@ def test_a_ledger_keeps_a_thousand_limits_and_no_more(office: Office) -> None:
     assert office.said(office.change(office.limit(1))) == [None]
     assert (
         len(limits_in(office.ledger.records[RULES_KEY])) == 2
-    )  # the later decision ends all that waited
+    )  # the later change supersedes all pending ones
 
 
 def test_roles_and_tiers_are_refused_for_an_account_that_does_not_exist(office: Office) -> None:
@@ -280,7 +288,9 @@ def test_roles_and_tiers_are_refused_for_an_account_that_does_not_exist(office: 
     "PCI 7.2.2", "limits are the compliance role's to change, members and assets the governor's"
 )
 def test_each_role_decides_what_is_its_own(office: Office) -> None:
-    """Alice becomes compliance: limits and tiers are hers alone then, and the rest stays with the governor."""
+    """Once Alice has the compliance role, only she can change limits and tiers. The governor keeps
+    all other powers.
+    """
     mine = {"account": office.alice, "signer": "alice"}
     assert office.said(office.change(office.limit(1), **mine)) == [RejectReason.NOT_PERMITTED]
     assert office.said(office.change(office.role(COMPLIANCE, office.alice))) == [None]
@@ -318,7 +328,8 @@ def test_a_successor_takes_over_once_the_governor_has_been_silent(office: Office
     assert office.said(office.change(office.role(SUCCESSOR, office.alice, DAY_MS))) == [None]
     ledger.time_ms += DAY_MS - 1
     assert office.said(takes()) == [RejectReason.GOVERNOR_ACTIVE]
-    assert office.said(office.change()) == [None]  # a sign of life
+    # an empty change shows that the governor is active
+    assert office.said(office.change()) == [None]
     ledger.time_ms += DAY_MS - 1
     assert office.said(takes()) == [RejectReason.GOVERNOR_ACTIVE]
     ledger.time_ms += 1
@@ -369,7 +380,7 @@ def test_the_largest_change_fits_a_transaction(office: Office) -> None:
 def test_the_record_means_the_same_as_a_list_that_forgets_nothing(
     wishes: list[tuple[int, int, int, int, bool]],
 ) -> None:
-    """Whatever is decided, in force at every height is the last decision whose height has come."""
+    """At every height, the limit in force is the most recent change that has taken effect."""
     office = Office(town())
     decided = [
         (limit.rule, limit.tier, limit.from_height, limit.limit_minor)

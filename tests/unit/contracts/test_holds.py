@@ -1,4 +1,4 @@
-"""Stories of payments that wait for a person, and of everybody who tries to get round that."""
+"""Tests for payments held for manual review, including attempts to bypass the review."""
 
 from dataclasses import replace as with_fields
 from unittest.mock import patch
@@ -48,7 +48,9 @@ LET_GO, DENY, CANCEL = Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL
 
 @pytest.fixture
 def place() -> Town:
-    """Alice has 100,000 cents. Above 500 a payment waits, above 50,000 it is refused."""
+    """Return a ledger in which Alice has 100,000 cents. Payments above 500 are held, and those
+    above 50,000 are rejected.
+    """
     return at_level_3(town())
 
 
@@ -59,7 +61,7 @@ def at_level_3(place: Town) -> Town:
 
 
 def waits(place: Town, amount: int = LARGE, hours: int = 1) -> Payment:
-    """Alice pays Bob so much that somebody has to look."""
+    """Submit a payment from Alice to Bob that is large enough to be held for review."""
     until_ms = place.ledger.time_ms + hours * HOUR_MS
     payment = place.ledger.asks(place.alice, place.bob, amount, "alice", until_ms=until_ms)
     (outcome,) = place.ledger.play(payment)
@@ -68,7 +70,7 @@ def waits(place: Town, amount: int = LARGE, hours: int = 1) -> Payment:
 
 
 def end_of(outcomes: list[Outcome]) -> tuple[Cause, str]:
-    """How the payment ended that the last outcome is about."""
+    """Return the cause and result of the last outcome, which must be final."""
     assert outcomes, "nothing ended"
     last = outcomes[-1]
     assert last.final
@@ -77,7 +79,7 @@ def end_of(outcomes: list[Outcome]) -> tuple[Cause, str]:
 
 
 def opens(place: Town, *names: str) -> list[bytes]:
-    """Accounts of Alice's bank, each with the key of its name."""
+    """Open one account at Alice's bank for each name, using that name's key."""
     made = [place.ledger.opens(BANK_A, "a", [name]) for name in names]
     return [outcome.opened for outcome in place.ledger.play(*made)]
 
@@ -136,7 +138,9 @@ def test_the_findings_say_that_people_are_asked(place: Town) -> None:
 
 
 def test_many_small_payments_pass_beside_a_large_one_that_waits(place: Town) -> None:
-    """What waits counts into no limit, and neither does what somebody let go: else it would make every small payment wait for a day."""
+    """Held and released payments do not count toward any limit. Otherwise every small payment would
+    be held for the next day.
+    """
     ledger = place.ledger
     payment = waits(place, 40_000)
     small = [ledger.asks(place.alice, place.bob, 100, "alice") for _ in range(10)]
@@ -148,7 +152,9 @@ def test_many_small_payments_pass_beside_a_large_one_that_waits(place: Town) -> 
 
 
 def test_a_payment_does_not_outlive_the_key_that_signed_it(place: Town) -> None:
-    """A thief pays with a stolen key; the bank gives Alice another one, and then somebody lets the payment go."""
+    """A thief pays with a stolen key. The bank replaces Alice's key, and a reviewer then releases
+    the payment.
+    """
     ledger, payment = place.ledger, waits(place)
     fields = {"holder": place.alice, "keys": (key_of("alice's new key"),), "threshold": 1}
     ledger.play(ledger.says(ReplaceKeys, ledger.root(BANK_A), "a", **fields))
@@ -159,7 +165,9 @@ def test_a_payment_does_not_outlive_the_key_that_signed_it(place: Town) -> None:
 
 
 def test_who_was_shown_another_payment_decides_nothing(place: Town) -> None:
-    """A page says: 9.00 to Bob. The digest is that of a larger payment, or of one to somebody else."""
+    """The reviewer sees "9.00 to Bob", but the digest belongs to a payment with a larger amount or
+    a different payee.
+    """
     ledger, root = place.ledger, place.ledger.root(BANK_A)
     shown, payment = waits(place), waits(place, 40_000)
     wrong = {"amount_minor": shown.amount_minor}, {"creditor": root}, {"asset": "EUR"}
@@ -196,7 +204,9 @@ def test_nobody_decides_about_a_payment_of_the_same_block(place: Town) -> None:
 
 
 def test_only_the_payers_bank_decides(place: Town) -> None:
-    """The payee's bank, the supervisor and customers do not, and another bank does not even learn that something waits."""
+    """The payee's bank, the supervisor and customers cannot decide. Other banks cannot even learn
+    that a payment is held.
+    """
     ledger, payment = place.ledger, waits(place)
     (clerk,) = opens(place, "clerk")
     tries = {
@@ -220,7 +230,7 @@ def test_only_the_payers_bank_decides(place: Town) -> None:
 def test_who_may_not_decide_does_not_learn_that_a_payment_waits(
     place: Town, verdict: Ruling
 ) -> None:
-    """The payee may be a customer of the same bank, and know the payment's digest."""
+    """The payee may be a customer of the same bank and may know the payment's digest."""
     ledger = place.ledger
     (payee,) = opens(place, "payee")
     payment = ledger.asks(place.alice, payee, LARGE, "alice")
@@ -288,7 +298,9 @@ def test_who_was_dismissed_was_never_the_first_of_two(place: Town) -> None:
 
 
 def test_the_first_of_two_counts_no_more_once_his_account_takes_more_keys(place: Town) -> None:
-    """The bank feared for the key of its desk, and had two people sign there from then on."""
+    """The bank suspects that a reviewer's key is compromised and changes that account to require
+    two signatures.
+    """
     ledger, root = place.ledger, place.ledger.root(BANK_A)
     one, two = opens(place, "one", "two")
     appoints(ledger, one, two, above=0)
@@ -329,7 +341,9 @@ def test_a_bank_that_lacks_the_money_does_not_wait_for_two_things(place: Town) -
 
 @pytest.mark.parametrize("in_the_raise", [False, True])
 def test_what_waits_lapses_though_the_level_is_raised_meanwhile(place: Town, in_the_raise: bool) -> None:  # fmt: skip
-    """The block of a raise runs nothing of its level. If it closed the window of a payment, that would wait for ever."""
+    """The upgrade block runs none of its level's logic. If it closed a held payment's window, that
+    payment would never expire.
+    """
     ledger, payment = place.ledger, waits(place)
     following = replace(LEVELS[3], number=4)
     with (
@@ -359,7 +373,9 @@ def test_a_block_has_at_most_twice_as_many_outcomes_as_it_may_hold_transactions(
 
 
 def test_many_payments_lapse_over_several_blocks_each_once() -> None:
-    """To let one lapse costs as much as a payment, and the block has payments of its own."""
+    """Expiring a held payment costs as much as executing a payment, and the block also has its own
+    payments to execute.
+    """
     parameters = replace(PARAMETERS, block_transactions_max=20)
     place = at_level_3(town(genesis_of(parameters=parameters)))
     ledger = place.ledger
@@ -377,7 +393,9 @@ def test_many_payments_lapse_over_several_blocks_each_once() -> None:
 
 
 def test_closing_keeps_pace_with_payments_that_people_have_decided() -> None:
-    """Only what really lapses costs a block its share. Else proofs of absence and lapsing would fall behind on a busy day."""
+    """Only payments that actually expire count against a block's budget. Otherwise non-inclusion
+    proofs and expiry would lag on a busy day.
+    """
     parameters = replace(PARAMETERS, block_transactions_max=20)
     place = at_level_3(town(genesis_of(parameters=parameters)))
     ledger = place.ledger
@@ -388,7 +406,7 @@ def test_closing_keeps_pace_with_payments_that_people_have_decided() -> None:
     ledger.play(*payments)
     ledger.play(*(ledger.decides(each, DENY, ledger.root(BANK_A), "a") for each in payments[2:]))
     ledger.play(at_ms=until_ms)
-    for _ in range(10):  # earlier windows get out of the way
+    for _ in range(10):  # close the earlier windows first
         ledger.play()
     ledger.play(at_ms=until_ms + 60_000)
     assert [Cause(each.cause) for each in ledger.play()] == [Cause.LAPSED] * 2
@@ -397,7 +415,9 @@ def test_closing_keeps_pace_with_payments_that_people_have_decided() -> None:
 
 
 def test_a_block_that_loses_a_payment_halts_the_node(place: Town) -> None:
-    """The check reads the records alone: one that vanished, one that came without an outcome."""
+    """The invariant check uses only the records. It detects a record that disappeared and one that
+    appeared without an outcome.
+    """
     ledger, payment = place.ledger, waits(place)
     decision = ledger.decides(payment, DENY, ledger.root(BANK_A), "a")
     result = execute_block(ledger, ledger.block(decision))

@@ -1,4 +1,6 @@
-"""The double-sign guard: every rule at its edge and over it, and the record that survives a crash."""
+"""Tests for the double-sign guard: the boundary of each rule, and recovery from its stored record
+after a crash.
+"""
 
 import pytest
 from hypothesis import given
@@ -18,7 +20,7 @@ def fresh() -> Guard:
 
 
 def reloaded(guard: Guard) -> Guard:
-    """What a restart finds."""
+    """Return the guard as it would be loaded after a restart."""
     return Guard(0, guard.record())
 
 
@@ -66,7 +68,9 @@ def test_in_a_slot_the_view_only_grows() -> None:
 
 
 def test_kinds_and_heights_do_not_stand_in_each_others_way() -> None:
-    """COMMIT(1) after PREPARE(2): a rule 'nothing below the last position' would block every pipeline."""
+    """COMMIT(1) may follow PREPARE(2). Forbidding everything below the last signed position would
+    prevent pipelining.
+    """
     guard = fresh()
     assert guard.may_prepare(V0, H1, A, GENESIS, GENESIS)
     assert guard.may_prepare(V0, H2, B, A, GENESIS)
@@ -128,7 +132,9 @@ def test_a_prepare_never_goes_back_in_its_view() -> None:
 
 
 def test_the_first_prepare_of_a_view_may_stand_anywhere() -> None:
-    """That it is for the view's tip is the engine's rule: the guard does not know tips."""
+    """The engine checks that the first PREPARE is for the view's tip. The guard does not track
+    tips.
+    """
     guard = fresh()
     assert guard.may_prepare(V0, H2, B, A, GENESIS)
     assert guard.may_prepare(V1, H1, C, GENESIS, GENESIS)
@@ -203,7 +209,9 @@ asks = st.one_of(
 def test_whatever_is_asked_no_two_permissions_conflict_across_restarts(
     plays: list[tuple[tuple[str, View, Height, Link], bool]],
 ) -> None:
-    """The property that the rest is for, over every history of asks and restarts."""
+    """The guard's main safety property, checked over arbitrary sequences of signing requests and
+    restarts.
+    """
     guard = fresh()
     said: dict[tuple[str, View, Height], Link] = {}
     floor = 0

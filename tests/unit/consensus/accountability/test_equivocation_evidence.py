@@ -1,4 +1,6 @@
-"""A member that signs two things which exclude each other is named, with a proof; an honest one never is, whatever happens."""
+"""Tests that a validator that signs conflicting messages is reported with evidence, and that an
+honest validator never is.
+"""
 
 from random import Random
 
@@ -41,7 +43,7 @@ OTHER = Link(b"\x01" * 32)
 
 
 class Court(Table):
-    """A table at which evidence is checked and kept."""
+    """A test cluster that verifies and collects equivocation evidence."""
 
     def __init__(self) -> None:
         self.found: dict[int, list[Evidence]] = {}
@@ -55,7 +57,7 @@ class Court(Table):
         return super()._carry_out(seat, effect)  # type: ignore[arg-type]
 
     def _checked_again(self, evidence: Evidence, key: bytes) -> None:
-        """As anybody would who is shown it."""
+        """Verify the evidence independently, as a third party would."""
         try:
             check_evidence(evidence, CHAIN, 0, key, Keys(NodeId(0)).verify)
         except Refused as refused:
@@ -196,7 +198,9 @@ def test_a_vote_inside_a_certificate_meets_the_one_that_was_given_to_us() -> Non
 
 @pytest.mark.parametrize("seed", range(60))
 def test_no_history_of_honest_members_convicts_one_of_them(seed: int) -> None:
-    """Losses, repeats, crashes at every moment, ticks and view changes; one member may be hostile, and only it is named."""
+    """Runs include message loss, duplicates, crashes at any point, ticks and view changes. One
+    validator may be malicious, and only that validator may be accused.
+    """
     draw, court = Random(seed), Court()
     hostile = draw.choice((None, 0, 1, 2, 3))
     for _ in range(250):
@@ -224,7 +228,9 @@ def test_no_history_of_honest_members_convicts_one_of_them(seed: int) -> None:
 
 
 def _lie(court: Court, draw: Random, hostile: int) -> None:
-    """Something that only the hostile key signs, near what the network is doing, or somebody else's with a false signature."""
+    """Send a plausible message signed by the malicious validator, or another validator's message
+    with a forged signature.
+    """
     to = draw.choice([node for node in range(4) if node != hostile])
     state = court.engine(to)._state
     view, height = state.view, state.final_height + draw.randrange(3)
@@ -246,7 +252,7 @@ def _lie(court: Court, draw: Random, hostile: int) -> None:
 
 
 def test_the_histories_above_do_meet_liars() -> None:
-    """Else the property would hold of nothing."""
+    """Without any equivocation in the generated runs, the property above would hold vacuously."""
     court, draw = Court(), Random(5)
     court.work()
     for _ in range(200):

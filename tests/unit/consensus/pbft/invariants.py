@@ -1,10 +1,12 @@
-"""What always holds of a PBFT engine's state between two events, as the docstrings of its fields say. `Table` checks it after each one."""
+"""Invariants of a PBFT engine's state, as documented on its fields. `Table` checks them after every
+event.
+"""
 
 from tallystick.consensus.pbft.state import PbftState
 
 
 def broken_in(state: PbftState) -> list[str]:
-    """The sentences that do not hold; none if all is well."""
+    """Return a description of each violated invariant, or an empty list if all hold."""
     view, final, high = state.view, state.final_certificate, state.high
     tip, head, last = state.tip, state.head, state.last
     proposals, prepares = state.proposals, state.own_prepares

@@ -1,7 +1,9 @@
-"""Engines around a table: no clock, no disk, no network but what a test says. Blocks are three values and a hash.
+"""An in-memory cluster of PBFT engines in which the test controls the clock, the disks and the
+network.
 
-Every message is a line in `wire` until the test delivers or drops it. A crash loses what is in memory; what an engine asked
-to keep is kept at once, so a test that wants a crash in between takes the effects itself.
+A block consists of three values and a hash. Each message stays in `wire` until the test delivers or
+drops it. A crash loses in-memory state. Writes are durable immediately, so a test that needs a
+crash before a write must handle the effects itself.
 """
 
 from collections.abc import Callable
@@ -49,7 +51,7 @@ TIMING = Timing(view_timeout_ms=100, view_timeout_ms_max=800, idle_block_ms=50)
 M = TypeVar("M")
 
 Rule = Callable[[NodeId, NodeId, Message], bool]
-"""(sender, receiver, message) → delivered."""
+"""A delivery filter: takes (sender, receiver, message) and returns True to deliver the message."""
 
 
 def make_block(height: int, parent: Link, name: str) -> Block:
@@ -70,7 +72,7 @@ msgpack_errors = (ValueError, TypeError)
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """A signature is a keyed hash; the key is the member's number."""
+    """Fake signing keys. A signature is a hash keyed with the validator's id."""
 
     me: NodeId
 
@@ -97,13 +99,13 @@ class Disk:
 
 @dataclass(slots=True)
 class Seat:
-    """One member."""
+    """One validator in the test cluster."""
 
     node: NodeId
     engine: Pbft | None
     disk: Disk = field(default_factory=Disk)
     chain: list[Link] = field(default_factory=list)
-    """Final links from height 1 on."""
+    """Hashes of the final blocks, starting at height 1."""
     behind: list[Certificate] = field(default_factory=list)
     judged: list[ValidateBlock] = field(default_factory=list)
     alarms: list[str] = field(default_factory=list)
@@ -111,7 +113,7 @@ class Seat:
 
 
 class Table:
-    """`members` engines; member v mod n leads view v."""
+    """A test cluster of `members` PBFT engines. Validator v mod n leads view v."""
 
     def __init__(self, members: int = 4, pipeline: int = 2, block_max: int = 10) -> None:
         self.members = members
@@ -120,14 +122,20 @@ class Table:
         self.now_ms = 0
         self.wire: list[tuple[NodeId, NodeId, bytes]] = []
         self.asks_at_once = True
-        """Who starts hears at once what its key has signed; a test of that very question puts it onto the wire."""
+        """If True, a starting validator's query for its past signatures is answered immediately.
+        Tests of that query set this to False to route it through `wire`.
+        """
         self.asked: list[tuple[NodeId, NodeId, bytes]] = []
         self.verdict: Callable[[NodeId, ValidateBlock], ValidationResult | None] = lambda _, __: (
             ValidationResult.AGREE
         )
-        """What an owner answers; None: nothing yet."""
+        """Returns a node's validation result for a block, or None to leave the validation
+        pending.
+        """
         self.fetches = True
-        """Whoever is behind gets the blocks at once; a test may hold them back and call `catch_up`."""
+        """If True, a lagging validator receives missing blocks immediately. Otherwise the test
+        calls `catch_up`.
+        """
         self.known: dict[Link, Block] = {}
         self.made = 0
         self.seats = {NodeId(node): Seat(NodeId(node), None) for node in range(members)}
@@ -136,7 +144,7 @@ class Table:
         for node in self.seats:
             self.connect(node)
 
-    # -- life and death ------------------------------------------------------------------------------------------------
+    # -- starting and stopping --
 
     def setup(self, node: NodeId) -> Setup:
         return Setup(node, keys_of(self.members), CHAIN, 0, Epoch(0), GENESIS, self.pipeline, self.block_max, TIMING, describe)  # fmt: skip
@@ -162,10 +170,12 @@ class Table:
             if other != node and self.seats[other].engine is not None:
                 self.hear(other, engine_api.PeerUp(NodeId(node)))
 
-    # -- hearing -------------------------------------------------------------------------------------------------------
+    # -- event handling --
 
     def hear(self, node: int, event: engine_api.Event) -> list[engine_api.Effect]:
-        """One event at one engine; its wishes are carried out at once, what it says goes onto the wire."""
+        """Pass one event to an engine, apply its effects immediately and queue its messages in
+        `wire`.
+        """
         seen = self._hear(node, event)
         while self.asked:
             sender, to, message = self.asked.pop(0)
@@ -241,7 +251,9 @@ class Table:
         seat.chain.append(block.link)
 
     def _behind(self, seat: Seat, certificate: Certificate) -> engine_api.Event | None:
-        """Fetch what is certified, if the test lets it and somebody has kept it."""
+        """Fetch the certified blocks, if fetching is enabled and another validator has stored
+        them.
+        """
         if not self.fetches:
             seat.behind.append(certificate)
             return None
@@ -259,17 +271,19 @@ class Table:
         return engine_api.CaughtUp(certificate)
 
     def catch_up(self, node: int) -> None:
-        """Hand a member that is behind all blocks up to the certificate that showed it."""
+        """Give a lagging validator all blocks up to the certificate that revealed the gap."""
         seat = self.seats[NodeId(node)]
         self.fetches = True
         event = self._behind(seat, seat.behind.pop())
         if event is not None:
             self.hear(node, event)
 
-    # -- the wire ------------------------------------------------------------------------------------------------------
+    # -- message delivery --
 
     def deliver(self, rule: Rule = lambda _, __, ___: True, rounds: int = 1_000) -> None:
-        """Deliver what is on the wire, and what comes of it, until it is empty; what the rule refuses is lost."""
+        """Deliver queued messages and their responses until the queue is empty. Drop messages that
+        `rule` rejects.
+        """
         while self.wire and rounds:
             rounds -= 1
             sender, to, message = self.wire.pop(0)
@@ -277,7 +291,7 @@ class Table:
                 self.hear(to, engine_api.MessageReceived(sender, message))
 
     def said(self, kind: type[M], sender: int | None = None) -> list[M]:
-        """Messages of one kind that are on the wire, each once."""
+        """Return the distinct queued messages of type `kind`."""
         found: dict[bytes, M] = {}
         for who, _, message in self.wire:
             decoded = MESSAGE.decode(message)
@@ -286,27 +300,27 @@ class Table:
         return list(found.values())
 
     def lose(self) -> None:
-        """Whatever is on the wire is lost."""
+        """Drop all queued messages."""
         self.wire.clear()
 
     def tick(self, after_ms: int, *nodes: int) -> None:
-        """Time passes for everybody, or only for some."""
+        """Advance the clock and send a tick to `nodes`, or to all validators by default."""
         self.now_ms += after_ms
         for node in nodes or tuple(self.seats):
             self.hear(node, engine_api.Tick())
 
     def run(self, for_ms: int, rule: Rule = lambda _, __, ___: True) -> None:
-        """Ticks and deliveries, ten milliseconds at a time."""
+        """Alternate message delivery and ticks in steps of 10 ms."""
         for _ in range(for_ms // 10):
             self.deliver(rule)
             self.tick(10)
 
     def work(self, ready: int = 1) -> None:
-        """Every pool has something to order."""
+        """Notify every validator that its mempool has transactions to order."""
         for node in self.seats:
             self.hear(node, engine_api.WorkWaiting(ready, ready, ready))
 
-    # -- what a test asks ----------------------------------------------------------------------------------------------
+    # -- inspection --
 
     def engine(self, node: int) -> Pbft:
         engine = self.seats[NodeId(node)].engine
@@ -318,7 +332,7 @@ class Table:
         return [len(seat.chain) for seat in self.seats.values()]
 
     def chains_agree(self) -> bool:
-        """No two members have different blocks at one height."""
+        """Return True if no two validators have different blocks at the same height."""
         longest = max((seat.chain for seat in self.seats.values()), key=len)
         return all(longest[: len(seat.chain)] == seat.chain for seat in self.seats.values())
 
@@ -326,7 +340,9 @@ class Table:
 def signed_vote(
     signer: int, phase: Phase, view: int, height: int, link: Link, parent: Link
 ) -> Vote:
-    """A genuine vote of a member, such as a hostile one may make."""
+    """Return a validly signed vote with arbitrary content, as a malicious validator could
+    create.
+    """
     message = vote_message(CHAIN, 0, Epoch(0), View(view), Height(height), phase, link, parent)
     signature = Keys(NodeId(signer)).sign(message)
     return Vote(phase, Epoch(0), View(view), Height(height), link, parent, signature)
@@ -337,12 +353,12 @@ def heard(sender: int, message: Message) -> engine_api.MessageReceived:
 
 
 def only(*kinds: type) -> Rule:
-    """Delivers messages of these kinds."""
+    """Return a filter that delivers only messages of the given types."""
     return lambda _, __, message: isinstance(message, kinds)
 
 
 def but(*nodes: int) -> Rule:
-    """Delivers nothing from or to these members."""
+    """Return a filter that drops all messages from or to the given validators."""
     return lambda sender, to, _: sender not in nodes and to not in nodes
 
 

@@ -1,4 +1,6 @@
-"""One engine, one epoch: nothing stands on its last block, and nothing of it is carried into the next engine but the guard."""
+"""Tests for PBFT epoch changes. No block extends an epoch's last block, and only the double-sign
+guard carries over to the next engine.
+"""
 
 from dataclasses import replace
 
@@ -33,7 +35,7 @@ from tests.unit.consensus.pbft.table import (
 
 
 def read(data: bytes) -> Block | None:
-    """As the table's blocks, but one whose name begins with "last" closes its epoch."""
+    """Decode a test block. A block whose name starts with "last" closes its epoch."""
     block = describe(data)
     return block and changed(block, closes=b"last" in block.data)
 
@@ -43,7 +45,9 @@ def block_of(height: int, parent: Link, name: str) -> Block:
 
 
 class Drained(Table):
-    """The block of height `last` closes epoch 0; `turn` gives members their next engine, as an owner does."""
+    """A test cluster in which the block at height `last` closes epoch 0. `turn` starts the next
+    epoch's engines, as the replica would.
+    """
 
     def __init__(self, last: int, members: int = 4, pipeline: int = 2, block_max: int = 1) -> None:
         self.last = last
@@ -58,7 +62,9 @@ class Drained(Table):
         return super()._carry_out(seat, effect)  # type: ignore[arg-type]
 
     def turn(self, *nodes: int) -> None:
-        """Epoch 1 begins with members 0, 2, 3 and 9 for those who have the last block of epoch 0."""
+        """Start epoch 1, with validators 0, 2, 3 and 9, on nodes that have the last block of epoch
+        0.
+        """
         for node in nodes:
             seat = self.seats[NodeId(node)]
             disk = seat.disk
@@ -71,18 +77,20 @@ class Drained(Table):
             self.connect(node)
 
     def finish(self) -> None:
-        """Everybody has the last block of epoch 0."""
+        """Run until every validator has the last block of epoch 0."""
         self.hear(0, engine_api.WorkWaiting(9, 9, 9))
         self.deliver()
         assert self.heights() == [self.last] * self.members
 
 
-# -- the boundary ------------------------------------------------------------------------------------------------------
+# -- the epoch boundary --
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 3, 8])
 def test_epoch_change_full_pipeline(pipeline: int) -> None:
-    """P18: however much waits, nobody proposes, judges or votes for anything above the block that closes the epoch."""
+    """P18: no validator proposes, validates or votes above the block that closes the epoch, however
+    many transactions are pending.
+    """
     table = Drained(last=3, pipeline=pipeline)
     table.hear(0, engine_api.WorkWaiting(9, 9, 9))
     proposed: list[Proposal] = []
@@ -103,7 +111,7 @@ def test_epoch_change_full_pipeline(pipeline: int) -> None:
 
 
 def child_of_the_last(table: Drained) -> Proposal:
-    """What a hostile leader may propose on it."""
+    """Return a proposal that extends the epoch's last block, as a malicious leader could send."""
     last = next(block for block in table.known.values() if block.height == table.last)
     child = make_block(table.last + 1, last.link, "child")
     place = (CHAIN, 0, Epoch(0), View(0), child.height, child.link, child.parent_link)
@@ -147,7 +155,7 @@ def test_a_last_block_that_vanished_with_its_view_closes_nothing() -> None:
     assert min(table.heights()) >= 2
 
 
-# -- the next engine ---------------------------------------------------------------------------------------------------
+# -- the next epoch's engine --
 
 
 def test_the_next_epoch_begins_with_no_view_and_no_certificate() -> None:
@@ -189,12 +197,12 @@ def test_an_old_leader_leads_the_next_epoch_although_its_guard_has_signed_before
     table.turn(0)
     seen = table.hear(0, engine_api.WorkWaiting(1, 1, 1))
     assert not [each for each in seen if isinstance(each, engine_api.MakeBlock)]
-    table.turn(2, 3)  # only now can they say what it has signed in their epoch: nothing
+    table.turn(2, 3)  # only now can they report that it has signed nothing in this epoch
     seen = table.hear(0, engine_api.WorkWaiting(1, 1, 1))
     assert [each for each in seen if isinstance(each, engine_api.MakeBlock)]
     kept = GUARD_RECORD.decode(table.seats[NodeId(0)].disk.guard or b"")
     assert (kept.epoch, kept.sequence > GUARD_RECORD.decode(guard).sequence) == (1, True)
-    # A restart after that remembers that it may have proposed something in this view.
+    # After a restart, the leader knows that it may already have proposed a block in this view.
     table.turn(0)
     seen = table.hear(0, engine_api.WorkWaiting(1, 1, 1))
     assert not [each for each in seen if isinstance(each, engine_api.MakeBlock)]

@@ -1,4 +1,6 @@
-"""PBFT's normal case, engine against engine: proposals, certificates, pipeline, and what a hostile member may try in a view."""
+"""Tests for PBFT's normal case: proposals, quorum certificates, pipelining and malicious behavior
+within a view.
+"""
 
 import pytest
 
@@ -49,7 +51,7 @@ def test_four_members_go_on_without_one_and_not_without_two() -> None:
 
 
 def test_five_members_do_not_decide_with_three_votes() -> None:
-    """{a,b,c} and {c,d,e} share only c: with 2f+1 votes both could decide."""
+    """{a,b,c} and {c,d,e} overlap only in c, so with a quorum of 2f+1 both groups could decide."""
     table = Table(5)
     table.work()
     table.deliver(but(3, 4))
@@ -68,7 +70,7 @@ def test_the_pipeline_holds_as_many_full_blocks_as_it_may_and_no_more() -> None:
 
 
 def test_a_certificate_for_a_child_commits_its_ancestors() -> None:
-    """COMMIT votes of height 1 are lost; those of height 2 decide both."""
+    """The COMMIT votes for height 1 are lost. The votes for height 2 commit both blocks."""
     table = Table(4, pipeline=2, block_max=1)
     table.hear(0, engine_api.WorkWaiting(2, 2, 2))
     table.deliver(lambda _, __, m: not (isinstance(m, Vote) and is_commit(m) and m.height == 1))
@@ -88,7 +90,9 @@ def test_the_next_proposal_waits_until_its_parent_was_prepared_here() -> None:
 
 
 def test_a_child_of_another_parent_gets_no_prepare() -> None:
-    """A leader certifies b1, then proposes b2' on another b1': it would imply what nobody prepared."""
+    """The leader certifies b1, then proposes b2' on a different parent b1'. Preparing b2' would
+    imply a parent that was never prepared.
+    """
     table = Table(4)
     first, other = make_block(1, GENESIS, "a"), make_block(1, GENESIS, "other")
     table.hear(1, heard(0, proposal(0, 0, first)))
@@ -100,7 +104,7 @@ def test_a_child_of_another_parent_gets_no_prepare() -> None:
 
 
 def test_a_restarted_member_prepares_no_second_block_of_an_equivocating_leader() -> None:
-    """Amnesia: its memory is gone, its guard is not."""
+    """A restart loses the validator's in-memory state but not its double-sign guard."""
     table = Table(4)
     first, other = make_block(1, GENESIS, "a"), make_block(1, GENESIS, "other")
     table.hear(1, heard(0, proposal(0, 0, first)))
@@ -141,7 +145,7 @@ def test_proposals_too_far_above_the_last_final_block_are_not_kept() -> None:
 
 
 def test_votes_and_proposals_of_far_views_leave_no_trace() -> None:
-    """Bounded memory: a hostile member can name any view."""
+    """A malicious validator can use any view number, so such messages must not consume memory."""
     table = Table(4)
     for view in range(VIEWS_AHEAD_MAX + 1, 5_000, 7):
         block = make_block(1, GENESIS, f"{view}")
@@ -205,7 +209,9 @@ def test_the_first_vote_of_a_member_counts_and_the_second_is_evidence() -> None:
 
 
 def test_votes_of_two_views_never_add_up() -> None:
-    """Two COMMITs of view 0 and one of view 1 are no certificate, however equal their links are."""
+    """Two COMMIT votes from view 0 and one from view 1 do not form a certificate, even for the same
+    block hash.
+    """
     table = Table(4)
     block = make_block(1, GENESIS, "a")
     table.hear(3, heard(0, proposal(0, 0, block)))
@@ -227,7 +233,9 @@ def test_prepares_do_not_count_as_commits() -> None:
 
 
 def test_a_member_counts_its_own_vote_only_when_it_hears_it_itself() -> None:
-    """The owner hands a promise back once it is durable; until then q-1 others are not enough."""
+    """The replica feeds a validator's own vote back once it is durable. Until then, q-1 other votes
+    are not a quorum.
+    """
     table = Table(4)
     block = make_block(1, GENESIS, "a")
     table.hear(3, heard(0, proposal(0, 0, block)))
@@ -239,7 +247,7 @@ def test_a_member_counts_its_own_vote_only_when_it_hears_it_itself() -> None:
     assert Height(1) in table.engine(3)._state.prepared
 
 
-# -- judging -----------------------------------------------------------------------------------------------------------
+# -- block validation --
 
 
 def test_a_refused_block_gets_no_vote_and_the_view_is_left() -> None:
@@ -279,7 +287,9 @@ def test_f_plus_1_disagreements_are_an_alarm_and_one_is_none() -> None:
 
 
 def test_a_prepared_tip_that_f_plus_1_execute_differently_stops_the_network() -> None:
-    """It may be committed somewhere: it is never dropped, people must look."""
+    """The block may already be committed elsewhere, so it is never dropped. Operators must
+    investigate.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, __, message: not is_commit(message))
@@ -294,7 +304,7 @@ def test_a_prepared_tip_that_f_plus_1_execute_differently_stops_the_network() ->
 
 
 def test_after_some_failed_views_leaders_propose_empty_blocks() -> None:
-    """A poison block cannot stop the network."""
+    """A block that always fails validation cannot stall the network."""
     table = Table(4)
     wishes: list[bool] = []
     original = table._carry_out
@@ -314,7 +324,7 @@ def test_after_some_failed_views_leaders_propose_empty_blocks() -> None:
 
 
 def test_a_block_that_is_fetched_while_it_is_judged_leaves_the_way_free() -> None:
-    """Its answer never comes; the member must go on voting for the next one."""
+    """The validation result never arrives, but the validator must still vote on the next block."""
     table = Table(4)
     held: list[ValidateBlock] = []
 
@@ -337,7 +347,9 @@ def test_a_block_that_is_fetched_while_it_is_judged_leaves_the_way_free() -> Non
 
 
 def test_a_proposal_is_judged_as_fresh_and_a_tip_that_is_carried_over_is_not() -> None:
-    """Age never invalidates a block that was prepared: its time is not tested again."""
+    """A prepared block never becomes invalid with age, because its timestamp is not checked
+    again.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, __, message: not is_commit(message))
@@ -351,7 +363,9 @@ def test_a_proposal_is_judged_as_fresh_and_a_tip_that_is_carried_over_is_not() -
 
 
 def test_the_age_of_a_view_is_counted_from_the_last_certificate() -> None:
-    """Lateness is relaxed by the views that failed since, not by the absolute view."""
+    """The tolerance for late blocks grows with the views that failed since then, not with the
+    absolute view number.
+    """
     table = Table(4)
     table.work()
     table.deliver()

@@ -1,4 +1,6 @@
-"""Quorums for every size of network: any two share an honest member, and the honest ones alone make one."""
+"""Tests that, for every network size, any two quorums share an honest validator and the honest
+validators alone form a quorum.
+"""
 
 import pytest
 
@@ -16,7 +18,7 @@ def test_two_quorums_share_an_honest_member_and_the_honest_are_a_quorum(members:
 
 
 def test_with_five_members_2f_plus_1_is_wrong() -> None:
-    """{a,b,c} and {c,d,e} share only c, which may be the arbitrary one."""
+    """{a,b,c} and {c,d,e} overlap only in c, which may be the Byzantine validator."""
     assert 2 * faults_of(5) + 1 == 3
     assert quorum_of(5) == 4
 

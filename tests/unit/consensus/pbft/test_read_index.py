@@ -1,4 +1,6 @@
-"""PBFT's read index against liars, and leaders that give up their own view: which word is believed, and how far."""
+"""Tests for PBFT's read index with dishonest responses, and for leaders that abandon their own
+view.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +16,9 @@ from tests.unit.consensus.pbft.table import Table, heard, is_commit
 
 
 def index_of(table: Table, node: int, round_: int, *answers: tuple[int, Message]) -> int | None:
-    """Ask at a member, let these answers arrive; the index, if it is known by then."""
+    """Request the read index at `node` and deliver `answers`. Return the index, or None if it is
+    still unknown.
+    """
     known = table.hear(node, engine_api.ReadIndex(round_))
     for sender, answer in answers:
         known += table.hear(node, heard(sender, answer))
@@ -27,7 +31,9 @@ def shows(round_: int, shown: Certificate | None) -> ReadIndexReply:
 
 
 def final_at_one() -> Table:
-    """Height 1 is final at member 0 alone; the others have signed COMMIT and know no more."""
+    """Return a cluster in which height 1 is final only at validator 0. The others have signed
+    COMMIT but have no commit certificate.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, to, message: not is_commit(message) or to == 0)
@@ -38,7 +44,9 @@ def final_at_one() -> Table:
 
 @pytest.mark.parametrize("silent", [0, 1, 2])
 def test_a_block_that_is_final_at_one_member_is_in_every_quorums_answers(silent: int) -> None:
-    """Member 3 asks; whoever stays silent, one of the other signers shows the prepared certificate."""
+    """Validator 3 requests the read index. Whichever peer stays silent, another signer returns the
+    prepared certificate.
+    """
     table = final_at_one()
     known = table.hear(3, engine_api.ReadIndex(7))
     for sender, to, message in list(table.wire):
@@ -86,7 +94,7 @@ def test_a_question_of_another_epoch_is_not_answered() -> None:
 
 
 def test_what_a_reader_learns_of_a_final_block_is_news_to_the_node_itself() -> None:
-    """In an idle network nobody else would tell a member that came back what it missed."""
+    """In an idle network, a returning validator has no other way to learn what it missed."""
     table = final_at_one()
     final = table.seats[NodeId(0)].disk.final
     assert final is not None
@@ -108,7 +116,7 @@ def test_a_prepared_certificate_is_waited_for_and_makes_nothing_final() -> None:
     assert reader.heights() == [0, 0, 0, 0]
 
 
-# -- a leader's own view -----------------------------------------------------------------------------------------------
+# -- a leader leaves its own view --
 
 
 def change_of(table: Table, signer: int, view: int) -> ViewChange:

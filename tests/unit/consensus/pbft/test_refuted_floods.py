@@ -1,4 +1,6 @@
-"""Refuted: that a hostile member cannot buy much of our time with messages that are all its own and all genuine."""
+"""Regression tests for a malicious validator that wastes processing time by flooding peers with its
+own validly signed messages.
+"""
 
 from collections.abc import Callable
 

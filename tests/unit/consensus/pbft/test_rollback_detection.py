@@ -1,4 +1,8 @@
-"""P17: a machine that was set back, guard and database together, halts before it signs, for its peers know what it signed."""
+"""Tests for rollback detection in PBFT (P17).
+
+A validator whose double-sign guard and database were both rolled back halts before it signs,
+because its peers know what it signed earlier.
+"""
 
 from dataclasses import replace
 
@@ -41,7 +45,7 @@ SIGNED = (Proposal, Vote, ViewChange, NewView)
 
 
 def quiet(members: int = 4) -> Table:
-    """From now on, what a start asks is on the wire like everything else."""
+    """Return a cluster that routes startup queries through `wire` like any other message."""
     table = Table(members)
     table.asks_at_once = False
     return table
@@ -76,7 +80,7 @@ def statement(signer: int, phase: VotePhase, view: int, height: int, link: Link)
     )
 
 
-# -- what a guard remembers --------------------------------------------------------------------------------------------
+# -- what the double-sign guard records --
 
 X, Y = Link(b"\x01" * 32), Link(b"\x02" * 32)
 
@@ -97,7 +101,7 @@ def test_a_guard_remembers_what_it_signed_and_nothing_above() -> None:
     assert not guard.remembers(VIEW_CHANGE, View(1), Height(0), bytes(32)), "height 0 never closes"
 
 
-# -- a start -----------------------------------------------------------------------------------------------------------
+# -- startup --
 
 
 @pytest.mark.parametrize(("members", "needed"), [(4, 2), (5, 3), (7, 4)])
@@ -145,7 +149,9 @@ def replace_round(shown: SignedStatementsReply, round_: int) -> SignedStatements
 
 
 def test_a_network_that_starts_together_does_not_wait_for_itself() -> None:
-    """Everybody asks, and everybody answers at once, also who waits for answers: one question and one answer long."""
+    """Every validator responds immediately, even while it awaits responses itself, so startup takes
+    one round trip.
+    """
     table = Table(4)
     table.lose()
     for node in range(4):
@@ -226,15 +232,17 @@ def test_a_signature_before_the_answers_is_a_broken_invariant() -> None:
         table.engine(1)._state.sign(b"anything")
 
 
-# -- a machine that was set back ---------------------------------------------------------------------------------------
+# -- a rolled-back machine --
 
 
 def committed_by_1() -> tuple[Table, Disk]:
-    """Member 1 has PREPAREd block 1 when its machine is copied; then it COMMITs, and its peers hear that."""
+    """Back up validator 1 after it signs PREPARE for block 1, then deliver its COMMIT to its
+    peers.
+    """
     table = quiet()
     table.lose()
     table.work()
-    table.deliver(rounds=4)  # the proposal, to everybody
+    table.deliver(rounds=4)  # deliver the proposal to all validators
     before = copy(table, 1)
     assert before.guard is not None
     table.deliver(lambda sender, to, message: not is_commit(message) or sender == 1)
@@ -278,7 +286,9 @@ def test_a_forgotten_view_change_halts_it() -> None:
 
 
 def test_a_forgotten_proposal_halts_it() -> None:
-    """A wiped leader of the first view would propose another block for its height."""
+    """After losing its state, the leader of the first view would propose a second block for the
+    same height.
+    """
     table = quiet()
     before = copy(table, 0)
     table.work()
@@ -321,13 +331,13 @@ def test_it_waits_as_long_as_too_few_answer() -> None:
     table.crash(2)
     table.crash(3)
     set_back(table, 1, before)
-    table.hear(1, heard(0, answer(table, 1)))  # 0 has forgotten
+    table.hear(1, heard(0, answer(table, 1)))  # validator 0 no longer has the statement
     table.run(2_000, lambda sender, to, message: not isinstance(message, SignedStatementsReply))
     assert signed_by(table, 1) == []
     assert table.seats[NodeId(1)].alarms == []
 
 
-# -- liars -------------------------------------------------------------------------------------------------------------
+# -- malicious peers --
 
 
 def test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar() -> None:
@@ -369,7 +379,7 @@ def test_a_forged_vote_is_kept_for_its_sender_alone_and_never_shown() -> None:
     assert "forged-statement" not in table.seats[NodeId(1)].notes
 
 
-# -- bounds ------------------------------------------------------------------------------------------------------------
+# -- limits --
 
 
 def test_a_peer_holds_one_statement_of_each_kind_however_much_is_said() -> None:
@@ -394,7 +404,9 @@ def test_an_answer_has_at_most_one_statement_of_each_kind() -> None:
 
 
 def test_who_asks_too_often_is_not_answered() -> None:
-    """Each answer costs signature checks: twenty at once, then one in twenty milliseconds."""
+    """Each response requires signature checks, so the rate is limited to a burst of 20 and then one
+    per 20 ms.
+    """
     table = quiet()
     table.lose()
     table.now_ms = 10_000

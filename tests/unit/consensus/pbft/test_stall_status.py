@@ -1,4 +1,6 @@
-"""Each way in which a PBFT network can stand still, and whom a member then names."""
+"""Tests for each way a PBFT network can stall, and for which peers a validator reports it is
+waiting on.
+"""
 
 from tallystick.consensus import engine_api
 from tallystick.consensus.engine_api import ValidationResult
@@ -76,7 +78,7 @@ def test_members_that_have_not_left_the_view_are_named() -> None:
     table.tick(1_000, 1)
     told = waiting(table, 1)
     assert told.phase is Phase.VIEW_CHANGES
-    assert told.awaited == (0, 1, 2, 3)  # its own is not durable yet
+    assert told.awaited == (0, 1, 2, 3)  # its own view change is not durable yet
     table.deliver(but(0))
     assert waiting(table, 1).awaited == (0, 2, 3)
     assert waiting(table, 1).needed == 2
@@ -158,7 +160,9 @@ def test_what_is_said_changes_nothing() -> None:
 
 
 def test_once_every_member_has_led_in_vain_nobody_is_told_that_the_next_view_helps() -> None:
-    """Of five members two lack each other's certificate. All goes well until a third one fails: then nobody who leads reaches a quorum."""
+    """Two of five validators lack each other's certificate and cannot connect. When a third
+    validator fails, no leader can reach a quorum.
+    """
     table = Table(5)
     for one, other in ((3, 4), (4, 3), *((node, 0) for node in range(1, 5))):
         table.hear(one, engine_api.PeerDown(NodeId(other)))

@@ -1,4 +1,6 @@
-"""Leaving a view: what must not get lost, what must not be believed, and that it ends."""
+"""Tests for PBFT view changes: decided blocks are preserved, unproven claims are rejected, and the
+view change terminates.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -44,11 +46,13 @@ def certificate(
     return Certificate(phase, Epoch(0), View(view), Height(height), link, parent, votes)
 
 
-# -- nothing gets lost -------------------------------------------------------------------------------------------------
+# -- decided blocks are preserved --
 
 
 def test_a_leader_dies_when_it_alone_knows_that_a_block_is_final() -> None:
-    """The next leader settles it, once (indy-plenum PR 1268 lost it)."""
+    """The next leader finalizes the block exactly once. Compare indy-plenum PR 1268, where it was
+    lost.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, to, message: not is_commit(message) or to == 0)
@@ -61,7 +65,9 @@ def test_a_leader_dies_when_it_alone_knows_that_a_block_is_final() -> None:
 
 
 def test_a_member_that_committed_and_then_prepared_nothing_shows_its_commit_certificate() -> None:
-    """Member 1 committed 1 and crashed; it comes back and its view change must carry what it knows."""
+    """Validator 1 commits height 1 and crashes. After the restart, its view change must include
+    that certificate.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, to, message: not is_commit(message) or to == 1)
@@ -77,7 +83,9 @@ def test_a_member_that_committed_and_then_prepared_nothing_shows_its_commit_cert
 
 
 def test_a_short_view_does_not_hide_the_tip() -> None:
-    """Height 2 is prepared in view 0; view 1 re-prepares its tip and fails; view 2 must still stand on it."""
+    """Height 2 is prepared in view 0. View 1 prepares the tip again and fails. View 2 must still
+    build on that tip.
+    """
     table = Table(4, pipeline=2, block_max=1)
     table.hear(0, engine_api.WorkWaiting(2, 2, 2))
     table.deliver(lambda _, to, message: not is_commit(message) or to == 3)
@@ -85,14 +93,16 @@ def test_a_short_view_does_not_hide_the_tip() -> None:
     decided = list(table.seats[NodeId(3)].chain)
     table.crash(3)
     table.lose()
-    # View 1: its leader's proposals reach nobody; view 2 is led by member 2.
+    # The proposals of view 1 are all dropped. Validator 2 leads view 2.
     table.run(1_500, lambda s, to, m: 3 not in (s, to) and not (s == 1 and isinstance(m, Proposal)))
     table.run(1_500, but(3))
     assert table.seats[NodeId(2)].chain[:2] == decided
 
 
 def test_of_one_view_the_tip_is_the_highest() -> None:
-    """Heights 1 and 2 are committed where one member alone knows it; the old leader knows a certificate for 1 only."""
+    """Only one validator knows that heights 1 and 2 are committed. The old leader has a certificate
+    for height 1 only.
+    """
     table = Table(4, pipeline=2, block_max=1)
     table.hear(0, engine_api.WorkWaiting(2, 2, 2))
 
@@ -113,7 +123,9 @@ def test_of_one_view_the_tip_is_the_highest() -> None:
 
 
 def test_a_later_view_outranks_a_greater_height() -> None:
-    """View 0 leaves a certificate for height 2 with one member; view 1 does not see it and commits another height 1."""
+    """One validator holds a view 0 certificate for height 2. View 1 does not see it and commits a
+    different block at height 1.
+    """
     table = Table(4, pipeline=2, block_max=1)
     table.hear(0, engine_api.WorkWaiting(2, 2, 2))
 
@@ -127,7 +139,8 @@ def test_a_later_view_outranks_a_greater_height() -> None:
     assert stale is not None
     assert stale.rank == (0, 2)
     table.lose()
-    # Member 3 is away while the others decide height 1 in view 1; only member 1 learns that it is final.
+    # Validator 3 is offline while the others decide height 1 in view 1. Only validator 1 learns
+    # that it is final.
     table.work(1)
 
     def second(sender: NodeId, to: NodeId, message: Message) -> bool:
@@ -175,12 +188,14 @@ def test_members_that_have_the_tip_already_help_those_that_have_not() -> None:
     assert table.chains_agree()
 
 
-# -- nothing is believed that is not shown -----------------------------------------------------------------------------
+# -- unproven claims are rejected --
 
 
 @pytest.fixture
 def left() -> Table:
-    """Member 3 has left view 0 and waits for view 1, which member 1 leads."""
+    """Return a cluster in which validator 3 has left view 0 and is waiting for view 1, led by
+    validator 1.
+    """
     table = Table(4)
     table.work()
     table.tick(TIMEOUT, 3)
@@ -261,14 +276,16 @@ def test_a_false_certificate_of_a_decision_moves_nobody(left: Table) -> None:
 
 
 def test_nothing_is_signed_in_a_view_that_was_left(left: Table) -> None:
-    """All sign VIEW-CHANGE(1), then a late proposal of view 0 comes: no vote."""
+    """A late proposal for view 0 gets no vote after VIEW-CHANGE(1) has been signed."""
     left.hear(0, engine_api.WorkWaiting(1, 1, 2))
     left.deliver(lambda _, to, message: isinstance(message, Proposal) and to == 3)
     assert [vote for vote in left.said(Vote, 3) if vote.view == 0] == []
 
 
 def test_votes_in_a_view_left_behind_may_still_decide() -> None:
-    """Learning a decision is always safe: q COMMITs of view 0 reach a member that has left for view 1."""
+    """Learning a decision is always safe. A quorum of view 0 COMMIT votes reaches a validator that
+    has already left for view 1.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, __, message: not is_commit(message))
@@ -281,7 +298,7 @@ def test_votes_in_a_view_left_behind_may_still_decide() -> None:
     assert table.heights()[3] == 1
 
 
-# -- it ends -----------------------------------------------------------------------------------------------------------
+# -- termination --
 
 
 def test_f_plus_1_members_in_higher_views_pull_a_member_up_and_f_do_not() -> None:
@@ -315,7 +332,9 @@ def test_two_dead_leaders_in_a_row_are_passed_over() -> None:
 
 
 def test_a_restarted_leader_hands_its_view_on() -> None:
-    """What it proposed before, it may not remember: it never proposes in that view again."""
+    """A restarted leader may not remember its earlier proposals, so it never proposes in that view
+    again.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, __, message: isinstance(message, Proposal))
@@ -345,7 +364,9 @@ def test_a_restarted_member_enters_its_view_again_when_a_peer_shows_it() -> None
 
 @pytest.mark.parametrize("down", [None, 0, 1, 2, 3])
 def test_after_a_blackout_everybody_leaves_again(down: int | None) -> None:
-    """All lose power in view 1, one may stay away: no q equal view changes are on any disk, yet it goes on."""
+    """All validators lose power in view 1, and one may stay down. The network recovers although no
+    disk holds a quorum of matching view changes.
+    """
     table = Table(4)
     table.work()
     table.run(100)
@@ -370,13 +391,15 @@ def test_after_a_blackout_everybody_leaves_again(down: int | None) -> None:
 
 
 def test_one_member_gone_ahead_alone_counts_as_gone() -> None:
-    """Two wait for view 1, one for view 2, one is dead: the two must follow."""
+    """Two validators wait for view 1, one waits for view 2 and one is down. The two must advance to
+    view 2.
+    """
     table = Table(4)
     table.crash(0)
     table.lose()
     table.tick(TIMEOUT, 1, 2, 3)
     table.lose()
-    # Member 3 has heard nobody, yet has gone on to view 2 in an earlier life.
+    # Validator 3 has received no messages, but moved to view 2 before a restart.
     change = change_of(table, 3, 2)
     for node in (1, 2):
         table.hear(node, heard(3, change))
@@ -391,7 +414,9 @@ def test_one_member_gone_ahead_alone_counts_as_gone() -> None:
 
 
 def test_a_view_is_never_left_for_the_view_of_the_certificate_that_is_shown() -> None:
-    """A member that missed view 1 learns what was decided in it; its view change must be for view 2."""
+    """A validator that missed view 1 learns what was decided in it. Its view change must then be
+    for view 2.
+    """
     table = Table(4)
     link = Link(b"\x07" * 32)
     table.hear(3, heard(0, Decided(certificate(Phase.COMMIT, 1, 1, link, GENESIS, (0, 1, 2)))))
@@ -404,7 +429,9 @@ def test_a_view_is_never_left_for_the_view_of_the_certificate_that_is_shown() ->
 
 
 def test_what_is_said_again_is_a_promise_again() -> None:
-    """A view change or a vote that is repeated may rest on a record that is still on its way to the disk."""
+    """A retransmitted view change or vote must also wait for the disk, because its record may not
+    be durable yet.
+    """
     table = Table(4)
     table.work()
     table.tick(TIMEOUT, 3)
@@ -435,7 +462,9 @@ def test_whoever_is_behind_is_helped_by_whoever_is_ahead() -> None:
 
 
 def test_whoever_asks_without_rest_is_answered_now_and_then() -> None:
-    """Each answer is signed and written to the disk: a hostile member must not get one for every question."""
+    """Each response is signed and written to disk, so a malicious validator must not get one for
+    every request.
+    """
     table = Table(4)
     table.work()
     table.deliver(lambda _, __, message: isinstance(message, Proposal))
@@ -456,7 +485,7 @@ def test_whoever_asks_without_rest_is_answered_now_and_then() -> None:
 def test_a_leader_without_the_tips_bytes_asks_for_them_and_opens_the_view_then() -> None:
     table = Table(4)
     table.work()
-    # Member 1, the next leader, hears nothing of view 0; the others prepare.
+    # Validator 1, the next leader, receives nothing in view 0. The others prepare the block.
     table.deliver(lambda s, to, message: 1 not in (s, to) and not is_commit(message))
     table.crash(0)
     table.lose()

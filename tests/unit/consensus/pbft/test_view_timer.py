@@ -1,4 +1,4 @@
-"""When a view has had its time."""
+"""Tests for the PBFT view timeout."""
 
 from tallystick.consensus.pbft.view_timer import LATE_TICK_MS, Synchronizer
 from tests.unit.consensus.pbft.table import TIMING
@@ -60,7 +60,9 @@ def test_alone_between_views_nobody_hurries_until_a_quorum_has_left() -> None:
 
 
 def test_a_late_tick_forgives_once() -> None:
-    """We were away, not the leader: one more half wait, and no more."""
+    """A late tick means that this node was paused, not the leader. The timeout is extended by half,
+    once.
+    """
     synchronizer = entered()
     late_ms = TIMEOUT + LATE_TICK_MS + 1
     assert not synchronizer.expired(late_ms)
@@ -80,7 +82,9 @@ def test_a_leader_whose_connection_broke_is_waited_for_a_third() -> None:
 
 
 def test_a_block_that_was_on_its_way_does_not_clear_a_leader_who_is_gone() -> None:
-    """What it had proposed becomes final by the others' votes; the full wait after that was the longest gap of a killed leader."""
+    """The other validators' votes finalize the dead leader's last proposal. Restarting the full
+    timeout at that point would prolong the outage.
+    """
     synchronizer = entered()
     synchronizer.suspect(10)
     synchronizer.progress(20, work=True)

@@ -1,5 +1,8 @@
-"""What must hold of a Raft cluster at every step: agreement, election safety, one vote per term, log matching, honest
-matches, countersignatures after commit, and reads that miss nothing. What has been true so far is kept here.
+"""Safety checks that run after every step of a Raft test cluster.
+
+They cover agreement, election safety, one vote per term, log matching, accurate match indexes,
+countersigning only after commit, and linearizable reads. This module also keeps the history that
+the checks need.
 """
 
 from collections.abc import Mapping
@@ -14,7 +17,7 @@ from tests.unit.consensus.raft.owner import Member, Wire, hold
 
 @dataclass(slots=True)
 class Checks:
-    """`Broken` when something does not hold."""
+    """Checks the invariants of a Raft cluster and raises `Broken` on a violation."""
 
     members: Mapping[NodeId, Member]
     leaders: dict[tuple[int, int], NodeId] = field(default_factory=dict)
@@ -23,10 +26,12 @@ class Checks:
     votes: dict[tuple[NodeId, int, int], NodeId] = field(default_factory=dict)
     matches: dict[tuple[NodeId, int, int, NodeId], int] = field(default_factory=dict)
     asked: dict[int, int] = field(default_factory=dict)
-    """By round of a read: the highest block that was final anywhere when it was asked for."""
+    """For each read round, the highest height that was final on any node when the read started."""
     answered: int = 0
     forgetful: set[NodeId] = field(default_factory=set)
-    """Members whose machines were set back: what their leader knows of their logs is true no more."""
+    """Validators that were rolled back, so the leader's record of their logs is no longer
+    accurate.
+    """
 
     def settled(self, height: int, link: Link) -> None:
         known = self.committed.setdefault(height, link)
@@ -57,7 +62,7 @@ class Checks:
                 hold(self.committed.get(height) == link, f"{height} was signed, not committed")
 
     def read_asked(self) -> int:
-        """A new round; what it must not miss is remembered."""
+        """Start a read round and record the lowest height that it may return."""
         round_ = len(self.asked) + 1
         self.asked[round_] = max(member.height for member in self.members.values())
         return round_
@@ -67,7 +72,7 @@ class Checks:
         self.answered += 1
 
     def step(self, member: Member) -> None:
-        """After each step of a member."""
+        """Check the invariants after one step of `member`."""
         state = member.state
         log = state.log
         for below, above in pairwise(log.entries):

@@ -1,7 +1,8 @@
-"""A Raft cluster in memory: real engines, encoded messages, disks that lose what was not synced, and checkers at every step.
+"""An in-memory Raft cluster with real engines, encoded messages, disks that lose unsynced writes,
+and invariant checks after every step.
 
-A play moves it by hand (`deliver`, `sync`, `tick`, `crash`) or lets it run without faults (`settle`). Each engine has an
-`owner` with a small ledger.
+A test drives it step by step (`deliver`, `sync`, `tick`, `crash`) or runs it without faults
+(`settle`). Each engine has a small fake ledger from the `owner` module.
 """
 
 from collections.abc import Collection, Iterator
@@ -79,7 +80,9 @@ _TRACE_NAMES = {
 
 
 class Cluster:
-    """Members, the wires between them, and what has been true so far."""
+    """A Raft test cluster: its validators, the messages in flight and the history for invariant
+    checks.
+    """
 
     def __init__(
         self,
@@ -91,7 +94,9 @@ class Cluster:
         timing: Timing = TIMING,
         closes: tuple[int, ...] = (),
     ) -> None:
-        """Epoch e ends with its first block of transactions at height `closes[e]` or above."""
+        """Create the cluster. Epoch e ends with its first non-empty block at or above height
+        `closes[e]`.
+        """
         self.closes = closes
         self.certificates: dict[Link, Certificate] = {}
         self.ids = tuple(NodeId(node) for node in range(members))
@@ -100,7 +105,9 @@ class Cluster:
         self.now_ms = 0
         self.wires: list[Wire] = []
         self.asks_at_once = True
-        """Who starts hears at once what its key has signed; a test of that very question puts it onto the wire."""
+        """If True, a starting validator's query for its past signatures is answered immediately.
+        Tests of that query set this to False to route it through `wires`.
+        """
         self.asked: list[Wire] = []
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.judgement: Judging = lambda node, judge: ValidationResult.AGREE
@@ -114,7 +121,7 @@ class Cluster:
         for node in self.ids:
             self._connect(node)
 
-    # -- processes -----------------------------------------------------------------------------------------------------
+    # -- starting and stopping --
 
     def _start(self, node: NodeId, disk: Disk) -> Member:
         final = list(disk.final)
@@ -154,7 +161,9 @@ class Cluster:
                 self.feed(node, PeerUp(other))
 
     def crash(self, node: int, synced: int = 0) -> None:
-        """Power is lost after `synced` more steps became durable, and before their promises left."""
+        """Simulate a power loss after `synced` more steps become durable, but before their messages
+        are sent.
+        """
         member = self.members[NodeId(node)]
         for step in member.steps[:synced]:
             self._write(member.disk, step)
@@ -174,10 +183,10 @@ class Cluster:
             if other != dead.node and self.members[other].up and (other, dead.node) not in self.cut:
                 self.feed(other, PeerUp(dead.node))
 
-    # -- one step ------------------------------------------------------------------------------------------------------
+    # -- event handling --
 
     def feed(self, node: int, event: Event) -> None:
-        """One event through one engine and its ledger, then every checker."""
+        """Pass one event to a node's engine and ledger, then run all invariant checks."""
         self._feed(node, event)
         while self.asked:
             wire = self.asked.pop(0)
@@ -192,7 +201,9 @@ class Cluster:
         self._finish(member, step)
 
     def read(self, node: int) -> int:
-        """A reader asks a member for the read index; the round, whose answer will be checked."""
+        """Request the read index from `node` and return the round number. The result is checked
+        when it arrives.
+        """
         round_ = self.checks.read_asked()
         self.feed(node, ReadIndex(round_))
         return round_
@@ -210,7 +221,9 @@ class Cluster:
             self.feed(member.node, Tick())
 
     def _turn_epoch(self, member: Member, step: Step) -> None:
-        """The last block of an epoch is final: the next engine begins with nothing said but what the guard knows."""
+        """Start the next epoch's engine after the closing block is final. Only the double-sign
+        guard carries over.
+        """
         step.record, step.turns = None, True
         guards = [member.disk.guard, *(each.guard for each in member.steps), step.guard]
         guard = next((each for each in reversed(guards) if each is not None), None)
@@ -297,7 +310,7 @@ class Cluster:
         return BlockValidated(judge.view, block.link, verdict, own)
 
     def judge_now(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
-        """Answer what is parked."""
+        """Complete the node's pending block validations with `verdict`."""
         member = self.members[NodeId(node)]
         for link in list(member.parked):
             judge = member.parked.pop(link)
@@ -317,7 +330,9 @@ class Cluster:
         step.final.append(block)
 
     def _try_locally(self, member: Member, step: Step) -> None:
-        """A certificate over what is held: execute it and make it final outside the engine."""
+        """If the node already holds the certified blocks, execute and finalize them outside the
+        engine.
+        """
         target = member.behind
         if target is None or target.height <= member.height:
             member.behind = None
@@ -339,7 +354,7 @@ class Cluster:
         self._carry_out(member, member.engine.handle(CaughtUp(certificate), self.now_ms), step)
 
     def catch_up(self, node: int, peer: int) -> bool:
-        """Fetch final blocks from a peer, as the replica does when the engine says `Behind`."""
+        """Fetch final blocks from a peer, as the replica does when the engine emits `Behind`."""
         member, other = self.members[NodeId(node)], self.members[NodeId(peer)]
         wanted = member.behind is not None or member.hint == peer
         if not wanted or not other.up or other.height <= member.height:
@@ -353,7 +368,7 @@ class Cluster:
         self._finish(member, step)
         return True
 
-    # -- disk and wires ------------------------------------------------------------------------------------------------
+    # -- disk and network --
 
     @staticmethod
     def _write(disk: Disk, step: Step) -> None:
@@ -364,7 +379,9 @@ class Cluster:
         disk.certificate = step.certificate or disk.certificate
 
     def sync(self, node: int, steps: int | None = None) -> None:
-        """Steps become durable in order; their promises leave, and come back to their own engine."""
+        """Make pending steps durable in order, then send their messages and feed them back to the
+        node's own engine.
+        """
         member = self.members[NodeId(node)]
         for _ in range(len(member.steps) if steps is None else steps):
             if not member.steps or not member.up:
@@ -394,7 +411,7 @@ class Cluster:
             self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def lose(self, to: int | None = None, sender: int | None = None) -> None:
-        """Whatever is on its way is lost."""
+        """Drop the messages in flight, optionally filtered by receiver or sender."""
         self.wires = [
             wire
             for wire in self.wires
@@ -402,7 +419,7 @@ class Cluster:
         ]
 
     def partition(self, *sides: Collection[int]) -> None:
-        """Only members of one side hear each other. No sides: everybody hears everybody."""
+        """Partition the network into `sides`. With no arguments, heal the partition."""
         before = set(self.cut)
         self.cut = {
             (a, b)
@@ -432,10 +449,10 @@ class Cluster:
                 elif was and not now:
                     self.feed(a, PeerUp(b))
 
-    # -- time ----------------------------------------------------------------------------------------------------------
+    # -- time --
 
     def tick(self, advance_ms: int = 0) -> None:
-        """Time passes; whoever's deadline has come hears a tick."""
+        """Advance the clock and send a tick to each validator whose deadline has passed."""
         self.now_ms += advance_ms
         for node in self.ids:
             member = self.members[node]
@@ -443,14 +460,16 @@ class Cluster:
                 self.feed(node, Tick())
 
     def settle(self, for_ms: int, step_ms: int = 5) -> None:
-        """Run without new faults: everything is delivered, synced and fetched, in order."""
+        """Run for `for_ms` without new faults, delivering, syncing and fetching everything in
+        order.
+        """
         until_ms = self.now_ms + for_ms
         while self.now_ms < until_ms:
             self.tick(step_ms)
             self.quiesce()
 
     def quiesce(self) -> None:
-        """Deliver and sync until nothing moves."""
+        """Deliver messages and sync disks until the cluster is idle."""
         for _ in range(200):
             busy = False
             for node in self.ids:
@@ -473,26 +492,26 @@ class Cluster:
         raise Broken("messages never end")
 
     def work(self, node: int, transactions: int = 1) -> None:
-        """Transactions wait at a member."""
+        """Add pending transactions to a node's mempool."""
         member = self.members[NodeId(node)]
         member.pool += transactions
         self.feed(node, WorkWaiting(member.pool, member.pool, member.pool))
 
-    # -- questions and checks ------------------------------------------------------------------------------------------
+    # -- inspection --
 
     @property
     def leader(self) -> NodeId | None:
-        """The leader of the highest term, if one is up."""
+        """The running leader with the highest term, or None."""
         leading = [m for m in self.members.values() if m.up and m.state.leads]
         return max(leading, key=lambda m: m.state.term).node if leading else None
 
     def elect(self, node: int) -> None:
-        """Let this member's clock run out first, and win."""
+        """Make `node` time out first and win the election."""
         member = self.members[NodeId(node)]
         for other in self.members.values():
             other.state.clock.forget_leader()
         member.state.clock.barred_until_ms = 0
-        for _ in range(3):  # the first trial may only teach it the others' term
+        for _ in range(3):  # the first pre-vote may only reveal the other nodes' term
             if not member.state.leads:
                 member.state.clock.deadline_ms = self.now_ms
                 self.feed(node, Tick())

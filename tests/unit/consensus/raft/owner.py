@@ -1,5 +1,7 @@
-"""The owner of an engine in a play: a small ledger that makes and executes blocks of 50 bytes, and a disk that keeps what was
-synced. It holds the engine to the order in which it must ask.
+"""A fake replica that hosts a Raft engine in tests.
+
+It has a small ledger that builds and executes 50-byte blocks, and a disk that keeps only synced
+writes. It also checks that the engine issues its requests in the required order.
 """
 
 from collections.abc import Callable
@@ -25,7 +27,7 @@ TIMING = Timing(view_timeout_ms=400, view_timeout_ms_max=1_600, idle_block_ms=2_
 
 
 class Broken(AssertionError):
-    """An invariant does not hold."""
+    """Raised when an invariant is violated."""
 
 
 def hold(condition: bool, sentence: str) -> None:
@@ -34,7 +36,7 @@ def hold(condition: bool, sentence: str) -> None:
 
 
 CLOSING = 1 << 56
-"""A block whose nonce has this bit closes its epoch."""
+"""The nonce bit that marks a block as the last of its epoch."""
 
 
 def make(height: int, parent: bytes, proposer: int, nonce: int) -> Block:
@@ -53,12 +55,12 @@ def describe(data: bytes) -> Block | None:
 
 
 def epoch_after(final: list[Block]) -> int:
-    """The epoch of the block behind these."""
+    """Return the epoch of the block that follows `final`."""
     return sum(block.closes for block in final)
 
 
 def run_of(blocks: list[Block]) -> list[Block]:
-    """As many of these as one epoch's members certify."""
+    """Return the longest prefix of `blocks` that belongs to a single epoch."""
     ends = [index for index, block in enumerate(blocks, 1) if block.closes]
     return blocks[: ends[0]] if ends else blocks
 
@@ -93,7 +95,7 @@ class Disk:
 
 @dataclass(slots=True)
 class Step:
-    """What one step wants durable, and the promises that wait for it."""
+    """The writes of one step, and the messages to send once they are durable."""
 
     record: bytes | None = None
     guard: bytes | None = None
@@ -102,7 +104,7 @@ class Step:
     certificate: Certificate | None = None
     promises: list[SendMessage] = field(default_factory=list)
     turns: bool = False
-    """An epoch ended in this step: the engine's record dies with it."""
+    """True if an epoch ended in this step, which deletes the engine's record."""
 
     @property
     def empty(self) -> bool:
@@ -125,7 +127,7 @@ Judging = Callable[[NodeId, ValidateBlock], ValidationResult | None]
 
 @dataclass(slots=True)
 class Member:
-    """One process and its ledger."""
+    """A validator process and its ledger."""
 
     node: NodeId
     engine: Raft
@@ -140,12 +142,12 @@ class Member:
     alarms: list[str] = field(default_factory=list)
     notes: list[Trace] = field(default_factory=list)
     known: dict[int, int] = field(default_factory=dict)
-    """Read indexes that the engine answered, by round."""
+    """The read indexes that the engine returned, by round."""
     pool: int = 0
     up: bool = True
     epoch: int = 0
     hint: NodeId | None = None
-    """Who spoke of a later epoch."""
+    """The peer that reported a later epoch."""
 
     @property
     def state(self) -> RaftState:
@@ -160,7 +162,7 @@ class Member:
         return self.final[-1].link if self.final else GENESIS
 
     def stands_on(self, link: Link) -> bool:
-        """Execute a held block and its ancestors, if all are here."""
+        """Execute the block `link` and its ancestors. Return False if any of them is missing."""
         if link == self.link or link in self.executed:
             return True
         block = self.held.get(link)

@@ -1,4 +1,4 @@
-"""Moves that several plays share."""
+"""Helpers shared by the Raft scenario tests."""
 
 from collections.abc import Callable
 
@@ -13,7 +13,7 @@ Kind = type[Message] | tuple[type[Message], ...]
 def wires(
     cluster: Cluster, kind: Kind, sender: int | None = None, to: int | None = None
 ) -> list[Wire]:
-    """What is on its way, of a kind."""
+    """Return the in-flight messages of type `kind`."""
     return [
         wire
         for wire in cluster.wires
@@ -24,7 +24,9 @@ def wires(
 
 
 def pass_on(cluster: Cluster, kind: Kind, sender: int | None = None, to: int | None = None) -> int:
-    """Deliver what is on its way now, of a kind; receivers sync. How many."""
+    """Deliver the in-flight messages of type `kind`, sync the receivers and return the number
+    delivered.
+    """
     found = wires(cluster, kind, sender, to)
     for wire in found:
         cluster.deliver(wire)
@@ -37,12 +39,14 @@ def drop(cluster: Cluster, wanted: Callable[[Wire], bool]) -> None:
 
 
 def tell(cluster: Cluster, to: int, sender: int, message: Message) -> None:
-    """A message that nobody sent just now: late, repeated or forged."""
+    """Inject a message, to simulate a late, duplicate or forged delivery."""
     cluster.feed(to, MessageReceived(cluster.ids[sender], MESSAGE.encode(message)))
 
 
 def led_by(node: int, members: int = 3, **options: object) -> Cluster:
-    """A cluster whose first leader has opened its term everywhere."""
+    """Return a cluster in which `node` is the leader and its first block is final on every
+    validator.
+    """
     cluster = Cluster(members, **options)  # type: ignore[arg-type]
     cluster.elect(node)
     assert cluster.heights() == [1] * members
@@ -50,7 +54,7 @@ def led_by(node: int, members: int = 3, **options: object) -> Cluster:
 
 
 def last_append(cluster: Cluster, sender: int, to: int) -> AppendEntries:
-    """The newest append on its way."""
+    """Return the latest in-flight `AppendEntries` from `sender` to `to`."""
     message = wires(cluster, AppendEntries, sender, to)[-1].message
     assert isinstance(message, AppendEntries)
     return message

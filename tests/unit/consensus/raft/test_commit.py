@@ -1,4 +1,6 @@
-"""What is committed, and when: plays about the bugs that cost other Rafts a committed entry."""
+"""Tests for Raft's commit rule, based on bugs that lost committed entries in other Raft
+implementations.
+"""
 
 import pytest
 
@@ -22,7 +24,7 @@ ONE = Tuning(entries_per_append=1)
 
 
 def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> None:
-    """Thesis 3.6.2; CCF 3950, 3971, 5748."""
+    """See section 3.6.2 of the Raft thesis, and CCF 3950, 3971 and 5748."""
     cluster = Cluster(5, tuning=ONE)
     cluster.elect(0)
     cluster.work(0)
@@ -33,7 +35,7 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
     old = link_at(cluster, 0, 2)
     assert old is not None
     assert link_at(cluster, 1, 2) == old
-    # Member 4 is elected by 2 and 3, and its block at height 2 stays on its own disk.
+    # Nodes 2 and 3 elect node 4. Its block at height 2 is never replicated.
     cluster.crash(0)
     cluster.crash(1)
     member = cluster.members[cluster.ids[4]]
@@ -42,7 +44,8 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
     assert newer not in (None, old)
     assert member.state.term == 2
     cluster.crash(4)
-    # Member 0 comes back, leads term 3, and brings its old block to a majority: 0, 1 and 2. Nothing of term 3 follows it.
+    # Node 0 restarts, leads term 3 and replicates its old block to a majority (0, 1 and 2). No
+    # entry of term 3 follows that block.
     cluster.restart(0)
     cluster.restart(1)
     _win_and_keep_to_itself(cluster, 0)
@@ -56,7 +59,7 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
         drop(cluster, lambda wire: wire.to == 3)
         pass_on(cluster, AppendEntries, to=2)
         pass_on(cluster, (AppendReject, AppendAck), sender=2)
-    # Member 1 has it from term 1; a heartbeat finds that out.
+    # Node 1 has had the block since term 1, which a heartbeat reveals.
     epoch, term = leader.state.setup.epoch, leader.state.term
     tell(cluster, 1, 0, AppendEntries(epoch, term, Height(2), View(1), (), Height(1), 1))
     cluster.sync(1)
@@ -65,7 +68,7 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
     assert [progress[cluster.ids[node]].match for node in (1, 2)] == [2, 2]
     assert leader.state.commit == 1, "an entry of an older term counted"
     assert not wires(cluster, Countersignature)
-    # And indeed member 4 may still overwrite it.
+    # Node 4 can indeed still overwrite the block.
     cluster.lose()
     cluster.crash(0)
     cluster.crash(1)
@@ -80,11 +83,11 @@ def test_figure_8_an_entry_of_an_older_term_is_never_committed_by_counting() -> 
 
 
 def _win_and_keep_to_itself(cluster: Cluster, node: int) -> None:
-    """Elected with everybody's votes, while none of its appends arrives."""
+    """Elect `node` with all votes while dropping all of its appends."""
     member = cluster.members[cluster.ids[node]]
     for _ in range(50):
         if not member.state.leads and not cluster.wires and not member.steps:
-            # The first trial may only teach it the term of the others.
+            # The first pre-vote may only reveal the other nodes' term.
             member.state.clock.deadline_ms = cluster.now_ms
             cluster.tick()
         drop(cluster, lambda wire: isinstance(wire.message, AppendEntries) and wire.sender == node)
@@ -99,8 +102,11 @@ def _win_and_keep_to_itself(cluster: Cluster, node: int) -> None:
 
 
 def test_leaders_that_fall_in_a_row_leave_a_log_that_can_still_be_committed() -> None:
-    """Each leaves an opening block everywhere and falls before it hears of that. A bound above the last final block, rather
-    than above one's own log, would refuse the opening block that commits them all, for ever."""
+    """Each leader replicates its opening block and crashes before the acknowledgements arrive.
+
+    If the height limit were relative to the last final block instead of the node's own log, the
+    opening block that commits them all would be refused forever.
+    """
     cluster = led_by(0)
     for turn in range(HEIGHTS_AHEAD_MAX + 3):
         node = (turn + 1) % 3
@@ -124,7 +130,9 @@ def test_leaders_that_fall_in_a_row_leave_a_log_that_can_still_be_committed() ->
 
 
 def test_nack_is_not_match_and_match_never_goes_back() -> None:
-    """CCF 5324, 5326: a rejection that hints at a height is no proof of anything at it."""
+    """The height hint in a rejection does not prove that the logs match at that height (CCF 5324,
+    5326).
+    """
     cluster = led_by(0)
     cluster.crash(1)
     cluster.crash(2)
@@ -156,12 +164,15 @@ def test_an_acknowledgement_of_what_was_never_sent_is_garbage() -> None:
 
 
 def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_committed() -> None:
-    """CCF 5927, 5991, 6016: the leader goes back too far, or an old append arrives late; committed entries stay."""
+    """Committed entries survive when the leader backs up too far or an old append arrives late (CCF
+    5927, 5991, 6016).
+    """
     cluster = led_by(0, pipeline=4)
     cluster.cut_link(0, 2)
     for _ in range(3):
         cluster.work(0)
-        # Committed by 0 and 1, countersigned by nobody: what is committed is not final, so the log keeps it.
+        # Nodes 0 and 1 commit the entries but do not countersign them. They are not final, so they
+        # stay in the log.
         for _ in range(4):
             cluster.sync(0)
             pass_on(cluster, (AppendEntries, AppendAck))
@@ -177,7 +188,7 @@ def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_commi
     tell(cluster, 1, 0, early)
     tell(cluster, 1, 0, AppendEntries(epoch, term, Height(0), View(0), (), Height(0), 1))
     assert [follower.log.link_at(height) for height in range(1, settled + 1)] == links
-    # A leader that has lost its way (next too low) sends all of it again: nothing moves.
+    # A leader whose next index is too low resends everything, which changes nothing.
     progress = cluster.members[cluster.ids[0]].state.progress[cluster.ids[1]]
     progress.next, progress.probing, progress.paused = 2, True, False
     cluster.checks.forgetful.add(cluster.ids[1])
@@ -190,11 +201,13 @@ def test_stale_nack_and_low_next_an_early_append_truncates_nothing_that_is_commi
 
 
 def test_a_conflicting_tail_stays_until_its_replacement_is_executed() -> None:
-    """The old tail is durable until the moment at which the new entry is: no crash finds the log without either."""
+    """The old tail stays on disk until the new entry is durable, so a crash never leaves the log
+    with neither.
+    """
     cluster = led_by(0)
     cluster.work(0)
     cluster.sync(0)
-    cluster.lose()  # height 2 of term 1 is on member 0 alone
+    cluster.lose()  # only node 0 has height 2 of term 1
     cluster.crash(0)
     cluster.elect(1)
     cluster.restart(0)
@@ -209,19 +222,21 @@ def test_a_conflicting_tail_stays_until_its_replacement_is_executed() -> None:
 
 
 def test_an_acknowledgement_never_reaches_beyond_the_entries_of_its_message() -> None:
-    """CCF 6001: the follower's log is longer than the append; what stands beyond may be another leader's."""
+    """The follower's log is longer than the append, and the extra entries may come from another
+    leader (CCF 6001).
+    """
     cluster = led_by(0, tuning=ONE, pipeline=4)
     for _ in range(2):
         cluster.work(0)
         cluster.sync(0)
         cluster.lose()
-    cluster.crash(0)  # member 0 holds heights 2 and 3 of term 1, alone
+    cluster.crash(0)  # only node 0 has heights 2 and 3 of term 1
     cluster.elect(1)
     cluster.cut_link(1, 0)
     cluster.restart(0)
     follower = cluster.members[cluster.ids[0]]
     term = cluster.members[cluster.ids[1]].state.term
-    # The leader of term 2 asks about height 1 only.
+    # The leader of term 2 probes height 1 only.
     tell(
         cluster,
         0,
@@ -247,7 +262,7 @@ def test_the_empty_block_of_a_new_term_commits_what_stands_below_it() -> None:
     cluster.work(0)
     pass_on(cluster, AppendEntries)
     cluster.sync(0)
-    cluster.lose()  # height 2 is everywhere, and nobody knows that it is committed
+    cluster.lose()  # every node has height 2, but none knows that it is committed
     cluster.crash(0)
     cluster.elect(1)
     assert [cluster.members[cluster.ids[node]].height for node in (1, 2)] == [3, 3]
@@ -257,7 +272,9 @@ def test_the_empty_block_of_a_new_term_commits_what_stands_below_it() -> None:
 
 
 def test_two_leaders_tails_meet_after_partitions_in_a_row() -> None:
-    """Append ABA: an old leader's append, delayed over two terms, changes nothing."""
+    """The ABA problem for appends: an old leader's append that is delayed by two terms has no
+    effect.
+    """
     cluster = led_by(0)
     cluster.work(0)
     cluster.sync(0)

@@ -1,4 +1,6 @@
-"""Certificates: only after commit, execution and fsync, and one block per height for ever."""
+"""Tests that Raft certifies a block only after commit, execution and fsync, and never certifies two
+blocks at one height.
+"""
 
 import pytest
 
@@ -21,7 +23,7 @@ from tests.unit.consensus.raft.plays import drop, led_by, link_at, pass_on, tell
 
 
 def test_countersign_after_commit_and_not_when_an_append_arrives() -> None:
-    """A receipt must never name a block that a new leader overwrites."""
+    """A receipt must never refer to a block that a new leader can overwrite."""
     cluster = led_by(0)
     cluster.work(0)
     pass_on(cluster, AppendEntries)
@@ -50,7 +52,9 @@ def test_a_countersignature_waits_for_the_disk() -> None:
 
 
 def test_nothing_is_countersigned_before_this_process_has_executed_it() -> None:
-    """After a restart the log counts as acknowledged; its blocks are executed again before anything is signed."""
+    """After a restart, the log counts as acknowledged, but its blocks are re-executed before they
+    are countersigned.
+    """
     cluster = led_by(0)
     cluster.work(0)
     pass_on(cluster, AppendEntries)
@@ -119,7 +123,7 @@ def test_a_forged_countersignature_makes_no_certificate_and_names_its_sender() -
     genuine = wires(cluster, Countersignature, 0, 1)[0].message
     assert isinstance(genuine, Countersignature)
     cluster.lose()
-    tell(cluster, 1, 2, genuine)  # member 2 passes member 0's signature off as its own
+    tell(cluster, 1, 2, genuine)  # node 2 presents node 0's signature as its own
     tell(cluster, 1, 0, genuine)
     member = cluster.members[cluster.ids[1]]
     assert member.height == 1
@@ -188,7 +192,7 @@ def test_one_member_that_disagrees_does_not_unseat_a_leader_whom_a_majority_foll
 
 
 def test_a_block_whose_time_is_refused_is_taken_once_a_majority_has_committed_it() -> None:
-    """A follower's bad clock delays only itself."""
+    """A follower with a wrong clock delays only itself."""
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
         ValidationResult.REFUSE if node == 2 and judge.fresh else ValidationResult.AGREE
@@ -217,7 +221,9 @@ def test_a_leader_whose_clock_everybody_refuses_hands_over() -> None:
 
 
 def test_a_leader_that_brings_nothing_about_lets_others_try() -> None:
-    """Nobody ever answers for its blocks: bodies that never come, a time far ahead."""
+    """Validation of the leader's blocks never completes, as with missing transaction bodies or a
+    timestamp far in the future.
+    """
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: (
         None if judge.fresh and judge.block.data[41] == 0 else ValidationResult.AGREE
@@ -247,8 +253,11 @@ def test_the_countersigning_play_kills_a_member_that_signs_what_it_appends(
 
 
 def test_a_follower_that_cannot_execute_what_is_final_is_sent_to_fetch_it() -> None:
-    """Its owner lacks the transactions of a block that the others have settled and put away: appends alone would keep it
-    waiting until the log is compacted, and a network of three could not lose another member."""
+    """The follower lacks the transactions of a block that the other nodes have already finalized.
+
+    With appends alone it would wait until the log is compacted, and a three-node network could not
+    tolerate another failure in the meantime.
+    """
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: None if node == 2 else ValidationResult.AGREE
     cluster.work(0)

@@ -1,4 +1,6 @@
-"""Who leads: one per term, only with a complete log, and only when nobody hears a leader any more."""
+"""Tests for Raft elections: at most one leader per term, only with an up-to-date log, and only
+after the current leader goes silent.
+"""
 
 import pytest
 
@@ -68,7 +70,9 @@ def test_a_candidate_whose_log_is_shorter_gets_no_vote() -> None:
 
 
 def test_one_vote_per_term_across_a_crash_after_the_vote() -> None:
-    """PySyncObj; etcd 13766: the vote is durable before it leaves, in the log's record and in the guard."""
+    """A vote is stored in both the log record and the double-sign guard before it is sent
+    (PySyncObj; etcd 13766).
+    """
     cluster = Cluster(3)
     for node in (1, 2):
         cluster.members[cluster.ids[node]].state.clock.deadline_ms = 0
@@ -99,7 +103,9 @@ def test_a_vote_that_was_not_durable_at_the_crash_was_never_given() -> None:
 
 
 def test_the_guard_alone_forbids_a_second_vote_when_the_record_is_lost() -> None:
-    """A node comes back with a lost log under its old id (etcd 10166): the guard beside the key still knows its vote."""
+    """A node restarts under its old id after losing its log (etcd 10166). The double-sign guard,
+    stored with the key, still records its vote.
+    """
     cluster = Cluster(3)
     epoch = cluster.members[cluster.ids[0]].state.setup.epoch
     ask = RequestVote(epoch, View(5), False, View(0), Height(0), Height(0), False)
@@ -115,7 +121,9 @@ def test_the_guard_alone_forbids_a_second_vote_when_the_record_is_lost() -> None
 
 
 def test_a_member_that_hears_no_leader_disturbs_nobody_who_does() -> None:
-    """Pre-vote and loyalty: an isolated member's trials raise no term."""
+    """With pre-vote and leader stickiness, an isolated node's election attempts do not increase the
+    term.
+    """
     cluster = led_by(0)
     cluster.cut_link(0, 2)
     for _ in range(200):
@@ -127,7 +135,9 @@ def test_a_member_that_hears_no_leader_disturbs_nobody_who_does() -> None:
 
 
 def test_prevote_two_cohorts_long_log_of_a_low_term_and_short_log_of_a_high_term() -> None:
-    """etcd 8243, 8501; openraft 1796: whoever may lead must come to, whatever terms the others have seen."""
+    """An eligible candidate must eventually win, whatever terms the others have seen (etcd 8243,
+    8501; openraft 1796).
+    """
     cluster = led_by(0)
     cluster.cut_link(0, 2)
     cluster.cut_link(1, 2)
@@ -138,7 +148,7 @@ def test_prevote_two_cohorts_long_log_of_a_low_term_and_short_log_of_a_high_term
     lagging = cluster.members[cluster.ids[2]]
     elections.advance_term(
         lagging.state, View(7), cluster.now_ms
-    )  # it has seen elections that nobody won
+    )  # it has seen elections without a winner
     cluster.work(2)
     cluster.sync(2)
     cluster.partition()
@@ -163,7 +173,9 @@ def test_a_low_term_leader_learns_of_the_higher_term_and_is_not_ignored() -> Non
 
 
 def test_a_bridge_partition_livelocks_nobody() -> None:
-    """Cloudflare 2020-11-02: two members do not hear each other, the third hears both."""
+    """Two nodes cannot reach each other, but both reach the third (Cloudflare outage of
+    2020-11-02).
+    """
     cluster = led_by(0)
     cluster.cut_link(0, 1)
     heights = []
@@ -177,7 +189,7 @@ def test_a_bridge_partition_livelocks_nobody() -> None:
 
 
 def test_an_asymmetric_partition_costs_one_election_at_most() -> None:
-    """The leader hears nobody and is heard by all: check-quorum ends it."""
+    """The leader can send but not receive, so check-quorum makes it step down."""
     cluster = led_by(0)
     for node in (1, 2):
         cluster.cut_link(node, 0, both=False)
@@ -199,7 +211,9 @@ def test_a_leader_without_a_quorum_steps_down_within_a_span() -> None:
 
 
 def test_a_joint_majority_is_a_majority_of_each_half() -> None:
-    """CCF 3948, 4018, 4049: never a majority of the union. Arithmetic only: no engine runs on a joint configuration."""
+    """A majority of the union is not sufficient (CCF 3948, 4018, 4049). This tests the arithmetic
+    only, because no engine runs with a joint configuration.
+    """
     joint = Configuration(ids(0, 1, 2), ids(0, 3, 4))
     assert not joint.won(ids(0, 1, 2))
     assert joint.won(ids(0, 1, 3))
@@ -230,14 +244,18 @@ def test_two_leaders_of_one_term_are_an_alarm_and_the_end() -> None:
 def test_a_member_without_loyalty_would_let_an_isolated_one_end_the_term(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without pre-vote and loyalty the isolated member's play fails: the rules are what it tests."""
+    """The isolated-node test fails without pre-vote and leader stickiness, which shows that it
+    exercises them.
+    """
     monkeypatch.setattr(RaftState, "leads", property(lambda state: False))
     with pytest.raises((AssertionError, Broken)):
         test_a_member_that_hears_no_leader_disturbs_nobody_who_does()
 
 
 def test_of_two_trials_at_once_one_gives_way_and_no_vote_is_split() -> None:
-    """With four members and one dead, every survivor's vote is needed: a split vote would cost a whole wait."""
+    """With one of four nodes down, every remaining vote is needed. A split vote would cost a full
+    election timeout.
+    """
     cluster = led_by(0, members=4)
     cluster.crash(0)
     for node in (1, 2, 3):

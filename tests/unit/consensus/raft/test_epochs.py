@@ -1,5 +1,8 @@
-"""One engine, one epoch: the block that closes it is the last of its log, survives every leader, and is countersigned by its own
-epoch's members only; what begins behind it begins with nothing said but the guard.
+"""Tests for Raft epoch changes.
+
+The closing block is the last entry in its epoch's log, survives leader changes, and is
+countersigned only by that epoch's validators. Only the double-sign guard carries over to the next
+engine.
 """
 
 import pytest
@@ -35,7 +38,9 @@ from tests.unit.consensus.raft.walk import walk
 
 
 def closing(node: int = 0, members: int = 3, last: int = 2, **options: object) -> Cluster:
-    """`node` leads and has proposed the block that closes epoch 0, at height `last`; nobody has heard of it."""
+    """Return a cluster whose leader `node` has proposed the closing block of epoch 0 at height
+    `last` but has not replicated it.
+    """
     cluster = led_by(node, members, closes=(last,), **options)
     cluster.work(node, 1)
     while cluster.members[NodeId(node)].state.log.last_height < last:
@@ -49,7 +54,7 @@ def state(cluster: Cluster, node: int):  # type: ignore[no-untyped-def]
 
 
 def last_entry(cluster: Cluster, node: int) -> tuple[int, int, bool]:
-    """(term, height, closes) of the last entry of a member's log."""
+    """Return (term, height, closes) for the last entry in a node's log."""
     entry = state(cluster, node).log.entries[-1]
     return entry.term, entry.block.height, entry.block.closes
 
@@ -59,7 +64,7 @@ def epochs(cluster: Cluster) -> list[int]:
 
 
 def goes_on(cluster: Cluster, height: int) -> None:
-    """Everybody who is up is in epoch 1 and comes further, on one chain."""
+    """Assert that all running nodes are in epoch 1 and advance past `height` on the same chain."""
     for _ in range(200):
         up = [member for member in cluster.members.values() if member.up]
         if min(member.height for member in up) > height:
@@ -72,12 +77,14 @@ def goes_on(cluster: Cluster, height: int) -> None:
     assert not [alarm for member in up for alarm in member.alarms]
 
 
-# -- nothing above it --------------------------------------------------------------------------------------------------
+# -- no entries above the closing block --
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 3, 8])
 def test_a_full_pipeline_drains_and_nothing_stands_on_the_last_block(pipeline: int) -> None:
-    """P18: however much waits, the leader appends nothing above it, and wakes for nothing until it is final."""
+    """P18: the leader appends nothing above the closing block and does not wake for pending
+    transactions until that block is final.
+    """
     cluster = closing(pipeline=pipeline, last=4)
     leader = cluster.members[NodeId(0)]
     for _ in range(20):
@@ -117,7 +124,7 @@ def test_a_log_takes_nothing_above_the_last_block_of_its_epoch() -> None:
     assert (log.last_term, log.last_link, log.last_height) == (3, last.link, 1)
 
 
-# -- the leader dies at each step --------------------------------------------------------------------------------------
+# -- the leader crashes at each step --
 
 
 def dies_before_anybody_has_it(cluster: Cluster) -> None:
@@ -183,7 +190,9 @@ def test_wherever_the_leader_dies_the_epoch_closes_once_or_not_yet(step, back: b
 
 
 def test_a_later_leader_takes_the_last_block_again_under_its_own_term() -> None:
-    """It opens its term with it: no empty block above it, and an old acknowledgement does not count for it."""
+    """The new leader opens its term with the closing block instead of an empty block.
+    Acknowledgements from the old term do not count for it.
+    """
     cluster = closing()
     dies_when_one_has_it(cluster)
     cluster.lose()
@@ -196,7 +205,9 @@ def test_a_later_leader_takes_the_last_block_again_under_its_own_term() -> None:
 
 
 def test_an_old_terms_last_block_is_never_committed_by_counting() -> None:
-    """Figure 8 at the boundary: every disk has it, and a heartbeat's answer is no acknowledgement of the new entry."""
+    """Raft's Figure 8 at an epoch boundary. Every node has the block, but a heartbeat response does
+    not acknowledge the new entry.
+    """
     cluster = closing()
     dies_when_all_have_it(cluster)
     cluster.lose()
@@ -215,7 +226,7 @@ def test_an_old_terms_last_block_is_never_committed_by_counting() -> None:
     assert all(isinstance(each, AppendEntries) and each.prev_height == 1 for each in appends)
     cluster.sync(1)
     assert state(cluster, 1).commit == 1
-    # An old copy of an empty append at the place of the old entry moves nothing: terms must meet.
+    # A stale empty append at the old entry's position has no effect, because the terms must match.
     pass_on(cluster, AppendEntries, 1, 2)
     assert last_entry(cluster, 2) == (state(cluster, 1).term, 2, True)
     pass_on(cluster, AppendAck, 2, 1)
@@ -234,7 +245,9 @@ def test_a_last_block_known_to_be_committed_is_replaced_by_itself_only() -> None
 
 
 def test_another_last_block_at_a_committed_height_is_an_alarm() -> None:
-    """Only the very same block may be taken again: a carried one that differs contradicts what is settled."""
+    """Only the identical block may be appended again. A different block would contradict a
+    committed one.
+    """
     cluster = closing()
     dies_when_one_follower_knows_it_too(cluster)
     cluster.lose()
@@ -261,7 +274,9 @@ def test_nothing_but_a_last_block_of_the_leaders_own_term_is_carried(
 
 
 def test_the_time_of_a_last_block_that_is_taken_again_is_not_tested() -> None:
-    """One member has it, one does not, the third is dead for good: if age made it invalid, neither could lead ever again."""
+    """One node has the block, one does not, and the third is permanently down. If the block could
+    become too old, neither node could ever lead again.
+    """
     cluster = closing()
     dies_when_one_has_it(cluster)
     cluster.lose()
@@ -310,7 +325,9 @@ def test_a_last_block_that_only_a_dead_leader_had_vanishes_with_its_term() -> No
 
 
 def test_a_partition_across_the_boundary_loses_nobody() -> None:
-    """The minority's leader closes the epoch in its own log; the majority goes on without that block."""
+    """The minority's leader closes the epoch in its own log, while the majority continues without
+    that block.
+    """
     cluster = led_by(0, 5, closes=(2,))
     cluster.partition({0, 1}, {2, 3, 4})
     cluster.work(0, 1)
@@ -324,7 +341,7 @@ def test_a_partition_across_the_boundary_loses_nobody() -> None:
     assert [block.height for block in cluster.members[NodeId(1)].final if block.closes] == [4]
 
 
-# -- the next engine ---------------------------------------------------------------------------------------------------
+# -- the next epoch's engine --
 
 
 def engine_of(node: int, members: int, epoch: int = 1, restored: engine_api.Restored | None = None) -> Raft:  # fmt: skip
@@ -402,7 +419,7 @@ def test_the_record_of_an_epoch_dies_with_it_and_the_guard_does_not() -> None:
     goes_on(cluster, 4)
 
 
-# -- at random ---------------------------------------------------------------------------------------------------------
+# -- randomized runs --
 
 
 @pytest.mark.parametrize("first", first_of(range(0, 120, 40), 1))

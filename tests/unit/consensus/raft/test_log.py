@@ -1,4 +1,4 @@
-"""The log and the clock by themselves."""
+"""Unit tests for the Raft log and the election clock."""
 
 import itertools
 
@@ -65,7 +65,7 @@ def test_a_log_that_begins_anew_keeps_a_tail_that_fits_and_no_other() -> None:
     [(9, 10**6, 4), (2, 10**6, 2), (9, 100, 2), (9, 99, 1), (9, 1, 1)],
 )
 def test_a_run_is_bounded_in_entries_and_bytes(count: int, bytes_max: int, length: int) -> None:
-    assert len(grown(1, 1, 1, 1).run(1, count, bytes_max)) == length  # blocks of 50 bytes
+    assert len(grown(1, 1, 1, 1).run(1, count, bytes_max)) == length  # each block is 50 bytes
 
 
 def clock(jitter: int = 0) -> ElectionClock:

@@ -1,4 +1,4 @@
-"""Reads by quorum index, and leadership handed over."""
+"""Tests for Raft's read index and leadership transfer."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def test_an_answer_from_before_the_read_confirms_nothing() -> None:
     cluster.tick(60)
     pass_on(cluster, AppendEntries)
     round_ = cluster.read(0)
-    pass_on(cluster, AppendAck)  # to the heartbeat from before
+    pass_on(cluster, AppendAck)  # responses to the earlier heartbeat
     assert confirmed(cluster, 0) == {}
     cluster.quiesce()
     assert confirmed(cluster, 0) == {round_: 1}
@@ -45,7 +45,7 @@ def test_a_follower_asks_its_leader_and_waits_for_what_it_has_not_seen() -> None
     cluster = led_by(0)
     cluster.work(0)
     drop(cluster, lambda wire: wire.to == 2)
-    for _ in range(6):  # member 2 hears nothing of the block that the others make final
+    for _ in range(6):  # node 2 misses the block that the others finalize
         for node in (0, 1):
             cluster.sync(node)
         for wire in [wire for wire in cluster.wires if wire.to != 2]:
@@ -68,7 +68,9 @@ def test_a_follower_without_a_leader_answers_nothing() -> None:
 
 
 def test_a_question_leaves_what_is_on_its_way_alone() -> None:
-    """Each heartbeat may send again what seems lost; a question for the read index is none, or readers would slow writers."""
+    """A heartbeat may retransmit entries that appear lost. A read index request must not, or reads
+    would slow down writes.
+    """
     cluster = led_by(0, pipeline=4)
     cluster.work(0)
     cluster.sync(0)
@@ -83,13 +85,15 @@ def test_a_question_leaves_what_is_on_its_way_alone() -> None:
 
 
 def test_a_leader_that_was_replaced_while_it_slept_serves_no_stale_read() -> None:
-    """etcd 20418: a lease would have been believed; a quorum's answer is not there."""
+    """A lease would allow a stale read here, but the old leader cannot get a quorum of responses
+    (etcd 20418).
+    """
     cluster = led_by(0)
     cluster.partition({0}, {1, 2})
     cluster.lose()
     for node in (1, 2):
         cluster.members[cluster.ids[node]].state.clock.forget_leader()
-    # Member 0 is paused: it hears no tick, and believes that it leads.
+    # Node 0 is paused. It receives no ticks and still considers itself the leader.
     for _ in range(400):
         cluster.now_ms += 5
         for node in (1, 2):
@@ -168,7 +172,8 @@ def test_a_member_that_lags_is_brought_up_to_date_before_it_may_stand() -> None:
 
 def test_a_transfer_to_nobody_who_answers_ends_after_a_span() -> None:
     cluster = led_by(0)
-    cluster.cut |= {(cluster.ids[0], cluster.ids[2]), (cluster.ids[2], cluster.ids[0])}  # unseen
+    # undetected
+    cluster.cut |= {(cluster.ids[0], cluster.ids[2]), (cluster.ids[2], cluster.ids[0])}
     cluster.feed(0, HandOver(cluster.ids[2]))
     cluster.work(0)
     cluster.settle(cluster.timing.view_timeout_ms // 2)
@@ -212,7 +217,9 @@ def test_nobody_is_handed_anything_by_who_is_alone() -> None:
 
 @pytest.mark.parametrize("ahead", [TERMS_AHEAD_MAX, TERMS_AHEAD_MAX + 1])
 def test_a_term_out_of_reach_is_garbage_and_leaves_us_terms_to_stand_in(ahead: int) -> None:
-    """One message of the last term that can be written would make our own next one undecodable."""
+    """Accepting the largest encodable term would make this node's next term impossible to
+    decode.
+    """
     cluster = led_by(0)
     member = cluster.members[cluster.ids[1]]
     term = View(member.state.term + ahead)
@@ -225,6 +232,6 @@ def test_a_term_out_of_reach_is_garbage_and_leaves_us_terms_to_stand_in(ahead: i
         assert member.state.term == 1
     else:
         assert member.state.term == term
-        cluster.settle(3_000)  # a leader of a later term, whose messages all can read
+        cluster.settle(3_000)  # a leader emerges in a later term that all nodes can decode
         assert cluster.leader is not None
         assert len({link_at(cluster, node, 2) for node in (0, 1, 2)}) == 1

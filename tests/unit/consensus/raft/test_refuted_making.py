@@ -1,4 +1,4 @@
-"""Refuted: that a leader which cannot make blocks lets somebody else try."""
+"""Regression test that a Raft leader steps down if it cannot build blocks."""
 
 import pytest
 
@@ -9,7 +9,9 @@ from tests.unit.consensus.raft.plays import led_by
 
 
 def test_a_leader_whose_owner_makes_no_block_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its owner's execution breaks on what waits. It once kept the others loyal with heartbeats for ever."""
+    """Executing the pending transactions fails on the leader. Its heartbeats must not prevent an
+    election indefinitely.
+    """
     plain = Cluster._one
 
     def unable(self: Cluster, member: Member, effect: Effect, step: Step) -> Event | None:

@@ -1,4 +1,6 @@
-"""A member whose ledger ends below what its own record calls final: it catches up first, then speaks."""
+"""Tests that a validator whose repaired ledger ends below its recorded final height catches up
+before it participates.
+"""
 
 import pytest
 
@@ -11,7 +13,7 @@ from tests.unit.consensus.raft.plays import led_by, wires
 
 
 def shortened(cluster: Cluster, node: int, by: int) -> None:
-    """A repair could read everything but the last blocks."""
+    """Simulate a repair that recovered all but the last `by` blocks."""
     disk = cluster.members[cluster.ids[node]].disk
     del disk.final[-by:]
     disk.certificate = cluster.certificates[disk.final[-1].link]
@@ -24,7 +26,9 @@ def settled_blocks(cluster: Cluster, leader: int, count: int) -> None:
 
 
 def test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself() -> None:
-    """Members 0 and 1 made a block final; 2 was away. 1 is repaired without it, and 0 is gone: 2 must not lead."""
+    """Nodes 0 and 1 finalize a block while node 2 is down. Node 1 loses the block in a repair and
+    node 0 fails. Node 2 must not become the leader.
+    """
     cluster = led_by(0)
     cluster.crash(2)
     settled_blocks(cluster, 0, 3)
@@ -38,7 +42,7 @@ def test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself() -> 
     assert not any(member.state.leads for member in cluster.members.values() if member.up)
     assert not wires(cluster, RequestVoteReply, sender=1)
     cluster.crash(1)
-    cluster.restart(1)  # and it does not forget that
+    cluster.restart(1)  # the recorded final height survives a restart
     record = cluster.members[cluster.ids[1]].disk.record
     assert record is not None
     assert RECORD.decode(record).final_height == height
@@ -54,10 +58,12 @@ def test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself() -> 
 def test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It holds the first of them and can execute none, so it acknowledges only what it had before."""
+    """The follower holds the first of the entries but cannot execute any, so it acknowledges only
+    its previous height.
+    """
     cluster = led_by(0)
     cluster.judgement = lambda node, judge: None if node == 2 else ValidationResult.AGREE
-    # The transactions that it lacks are on their way, and its peers are slow to answer.
+    # The missing transactions are in flight, and the peers respond slowly.
     monkeypatch.setattr(cluster, "_try_locally", lambda member, step: None)
     monkeypatch.setattr(cluster, "catch_up", lambda node, peer: False)
     leader = cluster.members[cluster.ids[0]].state

@@ -1,4 +1,6 @@
-"""Crashes: what was promised is on the disk, what is on the disk is enough, and a lost disk is not hidden."""
+"""Tests for Raft crash recovery: acknowledged state is durable, it is sufficient for a restart, and
+data loss is detected.
+"""
 
 import pytest
 
@@ -12,7 +14,7 @@ from tests.unit.consensus.raft.plays import drop, led_by, link_at, pass_on, wire
 
 
 def test_nothing_is_acknowledged_before_it_is_durable() -> None:
-    """etcd 14370: an acknowledgement of what a crash then loses."""
+    """A crash must not lose an acknowledged entry (etcd 14370)."""
     cluster = led_by(0)
     cluster.work(0)
     for wire in wires(cluster, AppendEntries):
@@ -80,7 +82,7 @@ def test_all_members_lose_power_together_and_go_on() -> None:
 
 
 def test_a_log_whose_block_is_missing_refuses_to_start() -> None:
-    """What was acknowledged is gone: to vote now would be amnesia (etcd 10166, fabric 3639)."""
+    """A node that has lost acknowledged entries cannot vote safely (etcd 10166, fabric 3639)."""
     cluster = led_by(0)
     cluster.work(0)
     pass_on(cluster, AppendEntries)
@@ -93,7 +95,7 @@ def test_a_log_whose_block_is_missing_refuses_to_start() -> None:
 
 
 def far_behind() -> Cluster:
-    """Member 2 lacks more than any log still has."""
+    """Return a cluster in which node 2 lacks entries that every other log has already compacted."""
     cluster = led_by(0, pipeline=4)
     cluster.crash(2)
     while cluster.heights()[0] < KEPT_BELOW_FINAL + 10:
@@ -132,7 +134,7 @@ def test_a_follower_slightly_behind_needs_no_catching_up() -> None:
         cluster.settle(10)
     cluster.restart(2)
     for _ in range(40):
-        cluster.members[cluster.ids[2]].behind = None  # nobody serves it blocks
+        cluster.members[cluster.ids[2]].behind = None  # disable block fetching for this node
         cluster.tick(50)
         for node in cluster.ids:
             cluster.sync(node)
@@ -142,7 +144,9 @@ def test_a_follower_slightly_behind_needs_no_catching_up() -> None:
 
 
 def test_snapshot_then_crash_the_ledger_and_the_log_go_back_together() -> None:
-    """etcd 10219; fabric PR 3584: blocks fetched from elsewhere and the log's new beginning are one batch."""
+    """Fetched blocks and the log's new start are written in one atomic batch (etcd 10219; fabric PR
+    3584).
+    """
     for synced in (0, 1):
         cluster = far_behind()
         cluster.restart(2)
@@ -169,7 +173,9 @@ def test_snapshot_then_crash_the_ledger_and_the_log_go_back_together() -> None:
 
 
 def test_two_snapshots_in_a_row_leave_the_later_one() -> None:
-    """etcd 18055: the second certificate arrives while the first one's blocks are being fetched."""
+    """The second certificate arrives while the blocks for the first are still being fetched (etcd
+    18055).
+    """
     cluster = far_behind()
     first = cluster.members[cluster.ids[0]].certificate
     for _ in range(KEPT_BELOW_FINAL + 5):
@@ -200,7 +206,7 @@ def test_catching_up_past_a_tail_of_our_own_drops_the_tail() -> None:
     cluster = led_by(0)
     cluster.work(0)
     cluster.sync(0)
-    cluster.lose()  # height 2 of term 1, on member 0 alone
+    cluster.lose()  # only node 0 has height 2 of term 1
     cluster.crash(0)
     cluster.elect(1)
     while cluster.heights()[1] < KEPT_BELOW_FINAL + 10:
@@ -216,12 +222,16 @@ def test_catching_up_past_a_tail_of_our_own_drops_the_tail() -> None:
 def test_a_certificate_that_overtakes_a_truncation_leaves_neither_tail_nor_replacement(
     synced: int,
 ) -> None:
-    """Install against truncation: the new leader's entry waits to be executed in the place of an old tail when the ledger is
-    caught up past both; before and after a crash the log begins behind the ledger, with nothing of either."""
+    """Catch-up races with log truncation.
+
+    The new leader's entry is waiting to be executed and replace an old tail when the ledger catches
+    up past both. Before and after a crash, the log must start after the ledger's last block and
+    contain neither.
+    """
     cluster = led_by(0)
     cluster.work(0)
     cluster.sync(0)
-    cluster.lose()  # height 2 of term 1 is on member 0 alone
+    cluster.lose()  # only node 0 has height 2 of term 1
     cluster.crash(0)
     cluster.elect(1)
     cluster.restart(0)

@@ -1,4 +1,6 @@
-"""A whole machine is set back, guard and database together: on Raft, too, its peers know what its key has countersigned."""
+"""Tests for rollback detection in Raft. If a node's double-sign guard and database are both rolled
+back, its peers still know what it countersigned.
+"""
 
 from dataclasses import replace
 
@@ -34,7 +36,9 @@ def copy(cluster: Cluster, node: int) -> Disk:
 
 
 def set_back(cluster: Cluster, node: int, disk: Disk) -> None:
-    """From here on, what a start asks is on the wire like everything else."""
+    """Roll `node` back to `disk`, and route startup queries through `wires` like any other
+    message.
+    """
     cluster.asks_at_once = False
     cluster.crash(node)
     cluster.lose()
@@ -67,7 +71,7 @@ def assert_halted(cluster: Cluster, node: int) -> None:
     assert wires(cluster, PROMISES, sender=node) == []
 
 
-# -- a start -----------------------------------------------------------------------------------------------------------
+# -- startup --
 
 
 @pytest.mark.parametrize(("members", "needed"), [(3, 1), (4, 2), (5, 2), (7, 3)])
@@ -151,7 +155,7 @@ def test_a_promise_before_the_answers_is_a_broken_invariant() -> None:
         )
 
 
-# -- a machine that was set back ---------------------------------------------------------------------------------------
+# -- a rolled-back machine --
 
 
 def test_a_forgotten_countersignature_halts_it() -> None:
@@ -183,7 +187,9 @@ def test_a_restart_that_lost_nothing_goes_on() -> None:
 
 
 def test_who_answers_late_halts_it_still() -> None:
-    """The first answer is enough to go on, and comes from a peer that was restarted while the machine was away."""
+    """The first response lets the node proceed, but it comes from a peer that restarted while the
+    node was down.
+    """
     cluster = led_by(0)
     before = copy(cluster, 2)
     settled(cluster)
@@ -216,7 +222,9 @@ def test_what_it_signs_after_its_start_is_no_surprise_in_a_late_answer() -> None
 
 
 def test_power_that_fails_while_it_asks_does_not_make_it_forget_the_question() -> None:
-    """It catches up, into a later term; the record beside the key must not look as if it had signed all that."""
+    """The node catches up into a later term. Its double-sign guard record must not suggest that it
+    signed those blocks.
+    """
     cluster = led_by(0)
     before = copy(cluster, 1)
     cluster.elect(2)
@@ -254,7 +262,7 @@ def test_peers_that_were_restarted_too_still_have_their_certificate() -> None:
     assert_halted(cluster, 1)
 
 
-# -- bounds ------------------------------------------------------------------------------------------------------------
+# -- limits --
 
 
 def test_a_peer_holds_one_countersignature_of_each_member() -> None:

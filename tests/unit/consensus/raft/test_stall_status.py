@@ -1,4 +1,6 @@
-"""Each way in which a Raft network can stand still, and whom a member then names."""
+"""Tests for each way a Raft network can stall, and for which peers a validator reports it is
+waiting on.
+"""
 
 from tallystick.consensus.engine_api import ValidationResult
 from tallystick.consensus.raft.messages import (
@@ -19,7 +21,7 @@ def waiting(cluster: Cluster, node: int) -> Waiting:
 
 
 def pump(cluster: Cluster, *kinds: type, rounds: int = 20) -> None:
-    """Deliver messages of these kinds alone, and what comes of them; every disk is instant."""
+    """Repeatedly deliver only messages of the given types, syncing every disk immediately."""
     for _ in range(rounds):
         for node in cluster.ids:
             cluster.sync(node)

@@ -1,4 +1,6 @@
-"""Random walks: agreement, durability, election safety and log matching after every step; afterwards, progress."""
+"""Randomized Raft tests that check agreement, durability, election safety and log matching after
+every step, and liveness at the end.
+"""
 
 import os
 import subprocess
@@ -64,7 +66,9 @@ _honest_acknowledge = follower._acknowledge
 
 
 def _answers_a_read_at_once(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
-    """A leader that does not ask whether it still leads (a lease of infinite length)."""
+    """Simulate a faulty leader that serves reads without confirming its leadership, as with an
+    infinite lease.
+    """
     if asker == state.me:
         state.out.append(IndexKnown(token, state.commit))
 

@@ -1,4 +1,6 @@
-"""The genesis document chooses the engine; whole replicas under the simulator, and what outsiders make of their evidence."""
+"""Integration tests for Raft: engine selection in the genesis document, full replicas in the
+simulator, and third-party verification of their proofs.
+"""
 
 from dataclasses import replace as with_changes
 from typing import Any
@@ -69,7 +71,9 @@ def test_init_makes_a_network_of_the_engine_that_was_asked_for(tmp_path: Any) ->
 
 @pytest.mark.parametrize("seed", first_of(range(901, 909), 2))
 def test_whole_replicas_survive_crashes_partitions_and_slow_disks(seed: int) -> None:
-    """The simulator, as it plays Raft: its own checkers of votes and commits, and receipts with the assurance CFT."""
+    """Run the simulator with Raft, including its vote and commit checkers. Receipts have the
+    assurance level CFT.
+    """
     result = run.run_seed(seed, engine="raft")
     assert result.violation is None, result.violation
     assert result.height > 3

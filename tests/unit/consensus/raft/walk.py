@@ -1,7 +1,9 @@
-"""A random walk of a cluster: loss, duplication, reorder, partitions, and crashes that lose unsynced effects; then calm.
+"""A random walk over a Raft cluster with message loss, duplication, reordering, partitions, and
+crashes that lose unsynced writes.
 
-Every constant is drawn per seed (members, pipeline, entries per append, how often what happens): some bugs show only where a
-bound is 1. Afterwards the faults stop, and everybody must come to one height that grows.
+Each seed also selects the parameters (cluster size, pipeline depth, entries per append, event
+frequencies), because some bugs appear only when a limit is 1. The faults then stop, and all nodes
+must converge and make progress.
 """
 
 from collections.abc import Collection
@@ -23,14 +25,18 @@ class Outcome:
     terms: int
     epochs: int
     again: int
-    """How often a closing block was taken again under a later term."""
+    """The number of times a closing block was appended again in a later term."""
     crashes: int
     truncations: int
     reads: int
 
 
 def walk(seed: int, steps: int = STEPS, closes: tuple[int, ...] = ()) -> Outcome:
-    """Raises `Broken` when an invariant does not hold, or when calm brings no progress. `closes`: see `Cluster`."""
+    """Run one random walk. See `Cluster` for `closes`.
+
+    Raises:
+        Broken: An invariant is violated, or the cluster makes no progress after the faults stop.
+    """
     draw = Random(f"raft/{seed}")
     members = draw.choice((1, 2, 3, 3, 3, 4, 5, 5))
     timing = Timing(draw.choice((60, 200, 400)), 1_600, draw.choice((50, 2_000)))
@@ -74,7 +80,8 @@ def act(cluster: Cluster, draw: Random, action: str) -> None:
     member, wires = cluster.members[node], cluster.wires
     match action:
         case "deliver" if wires:
-            # Mostly the oldest, sometimes any: links keep order, members do not.
+            # Usually deliver the oldest message. Each connection is ordered, but messages from
+            # different nodes are not.
             cluster.deliver(wires[0] if draw.random() < 0.6 else draw.choice(wires))
         case "twice" if wires:
             cluster.deliver(draw.choice(wires), keep=True)
@@ -103,7 +110,7 @@ def act(cluster: Cluster, draw: Random, action: str) -> None:
             for _ in range(draw.randint(5, 60)):
                 act(cluster, draw, draw.choice(("deliver", "deliver", "sync", "judge")))
         case "expire" if member.up:
-            # Everybody lost the leader at once, and this one is the first to notice.
+            # All nodes lose the leader at the same time, and this node times out first.
             for other in cluster.members.values():
                 other.state.clock.forget_leader()
             member.state.clock.deadline_ms = cluster.now_ms
@@ -117,7 +124,7 @@ def act(cluster: Cluster, draw: Random, action: str) -> None:
             if leader is not None:
                 cluster.partition({leader}, set(cluster.ids) - {leader})
         case "time":
-            # Either a little, or to the next moment at which anybody wakes up.
+            # Advance by a small step or to the earliest deadline of any node.
             wakes = [m.engine.deadline_ms for m in cluster.members.values() if m.up]
             ahead_ms = max(0, min(wakes, default=0) - cluster.now_ms)
             cluster.tick(draw.choice((1, 5, 20, ahead_ms, ahead_ms)))
@@ -131,7 +138,9 @@ def _sides(cluster: Cluster, draw: Random) -> tuple[Collection[int], Collection[
 
 
 def calm(cluster: Cluster) -> Outcome:
-    """All faults stop: within a bound everybody stands at one height, at least three blocks on."""
+    """Stop all faults and check that all nodes reach the same height, at least three blocks higher,
+    within a time limit.
+    """
     cluster.judgement = lambda node, judge: ValidationResult.AGREE
     cluster.partition()
     crashes = sum(not member.up for member in cluster.members.values())
