@@ -1,6 +1,7 @@
-"""What a hub needs to know: one frozen dataclass from one TOML file, `iso.toml`.
+"""The gateway's configuration, loaded from `iso.toml` into a frozen dataclass.
 
-Unknown fields are errors, and faults are told together. Paths are relative to the file. Secrets stand in files of their own.
+Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
+Secrets are kept in separate files.
 """
 
 import re
@@ -16,25 +17,31 @@ from tallystick.services.iso.bank_codes import BANK_CODE
 
 @dataclass(frozen=True, slots=True)
 class IsoConfig:
-    """See the module."""
+    """The settings of an ISO 20022 gateway, as given in `iso.toml`."""
 
     books: Path
-    """The books' books.toml: the bank's store, the keys of people, the network, and who may ask."""
+    """Path of books.toml, which configures the bank's store, the key database, the network and
+    authentication.
+    """
     keystore: Path
-    """The key that signs payments."""
+    """Path of the keystore with the key that signs payments."""
     password: Path
-    """File with the keystore's password alone."""
+    """Path of a file that contains only the keystore's password."""
     token: Path
-    """File with the bank's own token for nodes, of scopes submit and read:own."""
+    """Path of a file with the bank's access token for nodes, with the scopes submit and
+    read:own.
+    """
 
     bic: str = ""
-    """The bank that answers, by its BIC …"""
+    """The bank's BIC. Required unless `clearing_system` and `member_id` are set."""
     clearing_system: str = ""
-    """… or by its number in a clearing system, such as USABA; `member_id` goes with it."""
+    """The code of a clearing system that identifies the bank, such as USABA. Requires
+    `member_id`.
+    """
     member_id: str = ""
-    """Its number there."""
+    """The bank's member id in `clearing_system`."""
     name: str = ""
-    """The bank's name, for answers."""
+    """The bank's name, used in responses."""
 
     bank_codes: dict[str, str] = field(default_factory=dict)
     """BICs by country and national bank code, such as `DE37040044`. They identify the bank of an
@@ -43,33 +50,51 @@ class IsoConfig:
     """The message that answers a pain.001.001.09. Version 03 always gets pain.002."""
 
     account: str = ""
-    """The ledger account that payments leave, 40 hex digits; empty: the bank's own."""
+    """The ledger account to pay from, as 40 hex digits. If empty, the bank's root account is
+    used.
+    """
     folder: Path = Path("messages")
-    """Files are taken from `in` below it, answers appear in `out`, messages of payments that came in `received`, and entries in `booked_balances`."""
+    """The message folder. Files are read from its subfolder `in`. Responses are written to `out`,
+    messages of incoming payments to `received`, and entry notifications to `booked`.
+    """
     entries: Literal["bank", "account", "none"] = "bank"
-    """Each entry appears as a camt.054 when it is booked: in any account of the bank, in the one that payments leave, or in none."""
+    """Which booked entries get a camt.054: those in any account of the bank, those in the account
+    that the gateway pays from, or none.
+    """
 
     hand_over: bool = True
-    """The message of each payment goes to the payee's bank before it is ordered. False: no message goes anywhere, and only accounts and amounts do."""
+    """Whether to send each payment's message to the payee's bank before submitting the payment. If
+    false, other banks see only the accounts and the amount.
+    """
     card: Path = Path("hub-card.json")
-    """This hub's card, which other banks' hubs know it by."""
+    """Path of this gateway's descriptor, by which other banks' gateways identify it."""
     card_keys: Path = Path("hub-keys")
-    """The secrets behind the card."""
+    """Path of the descriptor's private keys."""
 
     listen: str = "127.0.0.1:7691"
-    """Where `/v1/iso20022` answers, with the books' TLS key and certificate; empty: nowhere."""
+    """The HOST:PORT that serves `/v1/iso20022`, with the books service's TLS key and certificate.
+    If empty, there is no HTTP server.
+    """
     answer_s: int = 5
-    """Seconds for which a request waits for the end of its payment."""
+    """Seconds that an HTTP request waits for its payment's outcome."""
     open_after_s: int = 30
-    """Seconds after which a payment of a file whose end is not known is answered with PDNG. The final answer follows."""
+    """Seconds after which a payment from a file is reported as PDNG if its outcome is still
+    unknown. The final status follows.
+    """
     valid_for_s: int = 600
-    """Seconds for which a signed payment may be ordered."""
+    """Seconds for which a signed payment remains valid for ordering."""
     give_up_s: int = 3_600
-    """Seconds after which a payment that provably has not settled is rejected, and not tried again."""
+    """Seconds after which a payment that has provably not settled is rejected instead of
+    retried.
+    """
     may_wait: bool = False
-    """A payment that exceeds a limit is held for manual review where the network allows it."""
+    """Whether a payment that exceeds a limit is held for manual review, if the network allows
+    it.
+    """
     hold_for_s: int = 0
-    """Seconds after which a held payment expires; 0: as late as the network allows."""
+    """Seconds after which a held payment expires. With 0, it is held as long as the network
+    allows.
+    """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
 
@@ -79,32 +104,33 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 
 
 def load_config(path: Path) -> IsoConfig:
-    """Return the configuration in a file; `OperationalError` names every fault of it."""
+    """Load a gateway's configuration file, raising an `OperationalError` that lists all errors."""
     return load_settings(path, IsoConfig, _wrong)
 
 
 def _wrong(config: IsoConfig) -> list[str]:
-    """What no type can say."""
+    """Return the configuration errors that the field types alone cannot detect."""
     faults = []
     if not config.bic and not (config.clearing_system and config.member_id):
         faults.append(
-            "bic is missing, or clearing_system and member_id: answers say who gives them"
+            "bic is missing: set it, or clearing_system and member_id, to identify the bank"
         )
     if bool(config.clearing_system) != bool(config.member_id):
-        faults.append("clearing_system and member_id belong together")
+        faults.append("clearing_system and member_id must be set together")
     if config.bic and (not _BIC.fullmatch(config.bic) or bic_fault(config.bic)):
         faults.append(f"bic: {config.bic!r} is not a BIC, such as DEUTDEFF")
     for code, bic in config.bank_codes.items():
         if not BANK_CODE.fullmatch(code):
             faults.append(
-                f"bank_codes: {code!r} is not a country and bank code in capitals, such as DE37040044"
+                f"bank_codes: {code!r} is not an uppercase country and bank code, such as "
+                "DE37040044"
             )
         if not _BIC.fullmatch(bic) or bic_fault(bic):
             faults.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         faults.append(f"account: {config.account!r} is not an account (40 hex digits)")
     times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s")
-    faults += [f"{name} is less than 1" for name in times if getattr(config, name) < 1]
+    faults += [f"{name} must be at least 1" for name in times if getattr(config, name) < 1]
     if config.hold_for_s < 0:
         faults.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:

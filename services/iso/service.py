@@ -1,4 +1,6 @@
-"""`tallystick iso run`: joins the bank's store, its wallet, the folders, and an address."""
+"""Assembles and runs the gateway (`tallystick iso run`): store, wallet, folders and HTTPS
+server.
+"""
 
 import asyncio
 import ctypes
@@ -73,19 +75,21 @@ from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 LOCK: Final = ".hub.lock"
-"""Held by the one hub that works with these folders."""
+"""The lock file that keeps a second gateway from using the same folder."""
 
 REQUESTS_PER_S: Final = 500
-"""Of one principal."""
+"""The request rate limit per principal."""
 CACHE_KB: Final = 8 * 1024
-"""Pages that SQLite keeps in memory. Messages are written once and in their order, so more would only hold a large file there."""
+"""Size of SQLite's page cache. Messages are written once and in order, so a larger cache would only
+keep a large file in memory.
+"""
 _M_ARENA_MAX: Final = -8
-"""The option of glibc's `mallopt` that bounds the number of heaps."""
+"""The glibc `mallopt` option that limits the number of heaps (arenas)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hub:
-    """What runs."""
+    """The long-running components of a gateway."""
 
     working: Working
     inbox: Inbox
@@ -96,7 +100,10 @@ class Hub:
 
 
 def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
-    """Take, pay and answer until SIGTERM. `source`: the configuration's file. `ready` is told the address. Returns the exit code."""
+    """Run the gateway until SIGTERM, and return the exit code.
+
+    `source` is the path of the configuration file. `ready` is called with the listening address.
+    """
     _share_one_heap()
 
     async def main() -> None:
@@ -106,8 +113,11 @@ def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> in
 
 
 def _share_one_heap() -> None:
-    """Let all threads take memory from one heap, where the C library is glibc. It would give each thread its own, and each of these would in
-    time grow to the size of the largest batch. Python runs one thread at a time, so they seldom wait for each other."""
+    """Make all threads allocate from one heap if the C library is glibc.
+
+    By default each thread gets a separate heap, which eventually grows to the size of the largest
+    batch. Python runs one thread at a time, so sharing causes little contention.
+    """
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         mallopt(_M_ARENA_MAX, 1)
 
@@ -136,7 +146,9 @@ async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) 
 
 @asynccontextmanager
 async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
-    """The hub that a configuration describes, ready to run. `OperationalError` says what is wrong with it."""
+    """Assemble a gateway from its configuration, raising `OperationalError` if that is not
+    possible.
+    """
     settings = load_books(config.books)
     async with AsyncExitStack() as stack:
         vault, database = _open_store(stack, config, settings)
@@ -189,7 +201,7 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         arriving = None if between is None else between.arriving
         notifier = _notifier(config, reporter, wallet.account)
         if notifier is not None:
-            with suppress(OperationalError, Refused):  # it tries again, and says what is wrong
+            with suppress(OperationalError, Refused):  # the notifier retries and logs the error
                 await notifier.start()
         monitor = Monitor(database, wallet, working, holder, unix_ms)
         yield Hub(working, inbox, arriving, notifier, server, monitor)
@@ -202,7 +214,7 @@ def _open_store(
     stack.enter_context(_only_one(config.folder))
     vault = open_vault(settings, config.books)
     stack.callback(vault.close)
-    # Never a replica: one that is behind would show messages as new or unsigned that are not.
+    # Never use a replica: one that lags would wrongly show messages as new or unsigned.
     url = database_url(settings, config.books.parent.resolve())
     database = open_database(url, cache_kb=CACHE_KB)
     stack.push_async_callback(database.close)
@@ -220,7 +232,7 @@ def _writer(config: IsoConfig) -> Writer:
 
 
 def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Ledger:
-    """Set up the operations on the ledger. `OperationalError` if a validity is too long."""
+    """Create the ledger operations, raising `OperationalError` if a validity period is too long."""
     validity_ms = wallet.terms.max_validity_ms
     valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
     if valid_for_ms > validity_ms:
@@ -244,7 +256,7 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
 async def _lease(
     config: IsoConfig, database: Database, wallet: Wallet
 ) -> AsyncIterator[tuple[int, bytes]]:
-    """Set the wallet's account and hold the store's lease. Yields the bank and the holder."""
+    """Set the wallet's account, hold the store's lease, and yield the bank and the lease holder."""
     configured = AccountId(bytes.fromhex(config.account)) if config.account else None
     identity = await identify(wallet, configured, await database.read(store_ownership.owner))
     wallet.own_account = identity.account
@@ -256,12 +268,12 @@ async def _lease(
     try:
         yield identity.bank, holder
     finally:
-        with suppress(OperationalError):  # the lease then expires by itself
+        with suppress(OperationalError):  # the lease will expire anyway
             await database.write(store_ownership.release, holder)
 
 
 def _notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
-    """Who tells of entries, where that is wanted."""
+    """Create the camt.054 notifier, or return None if `entries` disables it."""
     if config.entries == "none":
         return None
     accounts = frozenset({account}) if config.entries == "account" else None
@@ -276,7 +288,7 @@ def _server(
     genesis: Genesis,
     passed: Handler,
 ) -> ApiServer:
-    """The HTTPS server, with the books' certificate and for whom the books know."""
+    """Create the HTTPS server, with the books service's certificate and authentication settings."""
     credentials = credentials_of(books, source, chain_of(genesis_hash(genesis)), parts.registry)
     front = Front(
         credentials.gate(books.metrics_open),
@@ -290,7 +302,10 @@ def _server(
 
 
 async def _nowhere(_: web.Request) -> web.Response:
-    return problem(RejectReason.NOT_READY, "This hub shares no messages with other banks' hubs.")
+    return problem(
+        RejectReason.NOT_READY,
+        "This gateway does not exchange messages with other banks' gateways.",
+    )
 
 
 def _payees(vault: Vault, bank: int, look: Look, marks: Collection[str]) -> Mapping[str, AccountId]:
@@ -308,13 +323,13 @@ def _wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
 
 @contextmanager
 def _only_one(folder: Path) -> Iterator[None]:
-    """Keep a second hub from working with the same folders. `OperationalError` if one does."""
+    """Lock the gateway's folder, raising `OperationalError` if another gateway holds the lock."""
     folder.mkdir(parents=True, exist_ok=True)
     handle = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         yield
     except BlockingIOError:
-        raise OperationalError(f"another hub works with {folder}: end it first") from None
+        raise OperationalError(f"another gateway is using {folder}; stop it first") from None
     finally:
         os.close(handle)

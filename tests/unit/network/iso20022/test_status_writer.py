@@ -115,7 +115,7 @@ def test_orders_with_the_same_ids_are_told_apart_by_their_place(judged) -> None:
         ["Payment 1 of the message, in batch B-1"],
         ["Payment 2 of the message, in batch B-1"],
     ]
-    with pytest.raises(IndexError, match="no payment 3"):
+    with pytest.raises(IndexError, match="payment 3 does not exist"):
         status_writer.payment_status(BY, message, 3, "ACSC", None, None, NOW, "A-1")
 
 
