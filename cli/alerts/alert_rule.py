@@ -7,9 +7,8 @@ from enum import StrEnum
 from typing import Final
 
 MANUAL: Final = "docs/operating/alarms.md"
-"""Default runbook link. Deployed alert rules contain this path, so the page must not move."""
-"""Repository path of the runbook, which has a section for each alert. A bank may host it
-elsewhere.
+"""Repository path of the runbook, which has a section for each alert. Deployed alert rules contain
+this path, so the page must not move. A bank may host a copy elsewhere.
 """
 
 

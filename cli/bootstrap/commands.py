@@ -26,7 +26,8 @@ from tallystick.network.wire.text_checks import is_name
 from tallystick.node.storage.folder_contents import user_entries
 
 network_app = typer.Typer(
-    no_args_is_help=True, help="Create a test network and access tokens for its clients."
+    no_args_is_help=True,
+    help="Create a network, upgrade its protocol level, and generate deployment files.",
 )
 
 NAME_LENGTH_MAX = 64
