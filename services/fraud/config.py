@@ -12,10 +12,8 @@ from tallystick.common.address import address_errors
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.services.books.reader import open_reader
 
 KEY_BYTES: Final = 33
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
@@ -91,11 +89,7 @@ def open_ledger(config: FraudConfig) -> Books:
         settings = load_books(config.books)
     except OperationalError as error:
         raise OperationalError(f"`books` in fraud.toml must be the path of books.toml: {error}") from None  # fmt: skip
-    try:
-        genesis = NetworkFile.load(settings.network).genesis
-    except BadFile as error:
-        raise OperationalError(f"{config.books}: network: {error}") from None
-    return Books(open_books(settings, config.books), genesis)
+    return open_reader(settings, config.books)
 
 
 def _normalize(document: dict[str, Any]) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import place_at
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.reader import retry
 from tallystick.services.books.store.fraud_tables import TOLD_S, Health
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
@@ -137,12 +138,11 @@ class ScoringStream:
         """Retry writing the pending results until it succeeds. Reading more payments in the
         meantime would use unbounded memory.
         """
-        while True:
-            await asyncio.sleep(RETRY_DELAY_S)
-            try:
-                return await self.write()
-            except (OperationalError, Refused) as error:
-                self.progress.waits = str(error)
+        await asyncio.sleep(RETRY_DELAY_S)
+        await retry(self.write, self._blocked, RETRY_DELAY_S)
+
+    def _blocked(self, why: str) -> None:
+        self.progress.waits = why
 
     def _health(self) -> Health:
         """Return the service's current health, and log a warning when drift begins."""

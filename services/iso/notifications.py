@@ -6,7 +6,6 @@ how far that has come (`outbox`).
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final, Protocol
@@ -14,12 +13,12 @@ from typing import Final, Protocol
 import structlog
 
 from tallystick.network.iso20022.camt_writer import SINGLE, Money, Report, report_file
-from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.queries.filters import LIMIT_MAX, Wanted
 from tallystick.services.books.queries.payments import entries
 from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.reader import pause, retry
 from tallystick.services.books.view_models import Line
 from tallystick.services.iso.account_reports import Reporter, ReportFile, has_place
 from tallystick.services.iso.report_entries import entries_of
@@ -63,18 +62,18 @@ class Notifier:
     async def run(self, once: bool = False) -> None:
         """Tell what happens until `ending`; with `once`, until there is nothing new."""
         while not self.ending.is_set():
-            try:
-                if not await self.step():
-                    if once:
-                        return
-                    await self._rest(LOOK_S)
-                self._waits = ""
-            except (OperationalError, Refused) as error:
-                why = error.detail if isinstance(error, Refused) else str(error)
-                if why != self._waits:
-                    log.warning("notifications wait", why=why)
-                self._waits = why
-                await self._rest(AGAIN_S)
+            progressed = await retry(self.step, self._blocked, AGAIN_S, self.ending)
+            self._waits = ""
+            if not progressed:
+                if once:
+                    return
+                await pause(LOOK_S, self.ending)
+
+    def _blocked(self, why: str) -> None:
+        """Log why notifications are blocked, once per reason."""
+        if why != self._waits:
+            log.warning("notifications wait", why=why)
+        self._waits = why
 
     async def start(self) -> Place:
         """Let a new outbox begin, and return up to which place everything has been told. `Refused(NOT_READY)` while there are no books."""
@@ -127,11 +126,6 @@ class Notifier:
             )
             found.append(ReportFile(message_id, report_file(reporter.by.agent, report)))
         return found, (None if wanted is None else wanted.after) or newest
-
-    async def _rest(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.ending.wait()
 
 
 def _newest(look: Look) -> Place:

@@ -7,14 +7,14 @@ from pathlib import Path
 from tallystick.common.atomic_files import write_output
 from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.config import load_config
-from tallystick.services.books.processes import open_books
 from tallystick.services.books.queries.name_lookup import participant_of
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.reader import open_reader
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso.account_ids import account_numbered
 from tallystick.services.iso.account_reports import Reporter
@@ -22,8 +22,6 @@ from tallystick.services.iso.message_lookup import StoredMessages
 from tallystick.services.iso.report_entries import Nothing
 from tallystick.services.iso.report_requests import KINDS
 from tallystick.services.personal_data.vault import open_vault
-from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import NetworkFile
 
 
 async def write_reports(
@@ -39,13 +37,9 @@ async def write_reports(
         OSError: The folder cannot be written.
     """
     config = load_config(source)
+    books, vault = open_reader(config, source), open_vault(config, source)
+    database, genesis = books.database, books.genesis
     try:
-        genesis = NetworkFile.load(config.network).genesis
-    except BadFile as error:
-        raise OperationalError(f"{source}: network: {error}") from None
-    database, vault = open_books(config, source), open_vault(config, source)
-    try:
-        books = Books(database, genesis)
         holder, bank = await books.ask(_holder, account)
         name = next((each.name for each in genesis.participants if each.id == bank), None)
         by = Writer(bic or None, None, None, name)

@@ -8,7 +8,7 @@ class KafkaUnavailable(OperationalError):
 
 
 class RelayMisconfigured(OperationalError):
-    """The topic or database does not match the relay's configuration. The operator must resolve the
+    """The topic does not match the relay's configuration. The operator must resolve the
     mismatch.
     """
 

@@ -9,18 +9,18 @@ next session resumes from the stored position, so no event is lost or duplicated
 import asyncio
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 import structlog
 
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.reader import pause, retry
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Message, common_headers, message_of
-from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured
+from tallystick.services.relay.errors import KafkaUnavailable
 from tallystick.services.relay.event_reader import EventBatch
 
 PAYMENTS_MAX: Final = 2_000
@@ -111,7 +111,8 @@ class Relay:
 
     async def run(self, once: bool = False) -> None:
         """Publish events until `ending` is set or, with `once`, until all events that existed at
-        the start are published. May raise `RelayMisconfigured` or `RelayReplaced`.
+        the start are published. May raise `WrongNetwork`, `RelayMisconfigured` or
+        `RelayReplaced`.
         """
         while not self.ending.is_set():
             try:
@@ -126,7 +127,7 @@ class Relay:
                 self._wait(str(error))
             finally:
                 await self.topic.close()
-            await self._rest(self.again_s)
+            await pause(self.again_s, self.ending)
 
     async def _publish(self, position: Position, once: bool) -> None:
         """Publish the events after `position`, reading the next batch while the current one is
@@ -148,7 +149,7 @@ class Relay:
                 if is_last:
                     return
                 if read.is_level:
-                    await self._rest(self.look_s)
+                    await pause(self.look_s, self.ending)
                     reading = asyncio.create_task(self._read(read.until))
         finally:
             reading.cancel()
@@ -157,28 +158,18 @@ class Relay:
         """Return the next batch, retrying until the books database can provide it. Return None if
         the relay is stopping.
         """
-        while not self.ending.is_set():
-            try:
-                read = await self.source.after(place, self.payments_max)
-            except RelayMisconfigured:
-                raise
-            except (OperationalError, Refused) as error:
-                self._wait(error.detail if isinstance(error, Refused) else str(error))
-            else:
-                if read.as_of.height >= place.height:
-                    return read
-                self._wait(
+
+        async def attempt() -> EventBatch:
+            read = await self.source.after(place, self.payments_max)
+            if read.as_of.height < place.height:
+                raise OperationalError(
                     f"the topic has events up to block {place.height}, but the books database "
                     f"is only at block {read.as_of.height}: it was rolled back or follows "
                     "lagging nodes. Publishing resumes when it catches up"
                 )
-            await self._rest(self.again_s)
-        return None
+            return read
 
-    async def _rest(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.ending.wait()
+        return await retry(attempt, self._wait, self.again_s, self.ending)
 
     async def _send(self, messages: Sequence[Message], position: Position) -> None:
         await self.topic.publish(messages, position)

@@ -22,7 +22,7 @@ from tallystick.server.process.supervisor import (
     tune_collector,
 )
 from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.processes import open_books
+from tallystick.services.books.reader import open_reader
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import source_of
@@ -32,8 +32,6 @@ from tallystick.services.relay.event_reader import EventFilter
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
 from tallystick.services.relay.publisher import Relay, RelayStatus
-from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import NetworkFile
 
 EXIT_REPLACED: Final = 70
 """Exit code that prevents an automatic restart, as for a halted node. Otherwise two relays would
@@ -59,17 +57,14 @@ async def _run(
     config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
 ) -> int:
     books = load_books(config.books)
-    try:
-        genesis = NetworkFile.load(books.network).genesis
-    except BadFile as error:
-        raise OperationalError(f"{config.books}: network: {error}") from None
+    reader = open_reader(books, config.books)
+    database, genesis = reader.database, reader.genesis
     banks = {each.id: each.name for each in genesis.participants}
     if config.participant is not None and config.participant not in banks:
         known = ", ".join(f"{number} ({name})" for number, name in banks.items())
         raise OperationalError(
             f"participant: there is no bank {config.participant}; the network's banks are {known}"
         )
-    database = open_books(books, config.books)
     wanted = EventFilter(config.participant, config.readers == "bank")
     owner = RelayIdentity(
         config.topic, genesis_hash(genesis).hex(), config.participant, config.readers, _own_name()

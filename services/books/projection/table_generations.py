@@ -12,6 +12,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
+from tallystick.services.books.network_check import check_network
 from tallystick.services.books.projection.address_index import (
     change_keys,
     first_address,
@@ -40,19 +41,15 @@ def begin_books(connection: Connection, genesis: Genesis) -> None:
     if connection.dialect.name == "postgresql":  # two processes may start at once
         connection.execute(select(func.pg_advisory_xact_lock(_BEGINNING)))
     LASTING.create_all(connection)
-    known = select(GENERATIONS.c.format, GENERATIONS.c.genesis, GENERATIONS.c.state)
+    known = select(GENERATIONS.c.format, GENERATIONS.c.state)
     found = connection.execute(known.order_by(GENERATIONS.c.format.desc())).first()
     if found is None:
         make_views(connection, create_generation(connection, genesis, 1, "current"))
-    elif found.genesis != genesis_hash(genesis):
-        raise OperationalError(
-            "this database belongs to another network. Configure a different database, or use "
-            "the genesis file that this one was created with"
-        )
-    elif found.format > FORMAT and found.state == "current":
+        return
+    check_network(connection, genesis)
+    if found.format > FORMAT and found.state == "current":
         raise OperationalError(NEWER)
-    else:
-        let_analyst_read(connection)
+    let_analyst_read(connection)
 
 
 def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database, open_database
+from tallystick.services.books.network_check import WrongNetwork
 from tallystick.services.books.projection.table_generations import begin_books
 from tallystick.services.relay.books_source import BooksSource
-from tallystick.services.relay.errors import RelayMisconfigured
 from tallystick.services.relay.event_reader import EventFilter
 from tests.books.ledgers import everyday, filled_books, town_genesis
 
@@ -40,7 +40,7 @@ async def test_books_of_another_network_are_not_published(database: Database) ->
     other = everyday().town.genesis
     await database.write(begin_books, other)
 
-    with pytest.raises(RelayMisconfigured, match="belongs to a different network"):
+    with pytest.raises(WrongNetwork, match="belongs to another network"):
         await BooksSource(database, replace(other, name="another"), EVERYTHING).after(
             Place(0, 0), 10
         )

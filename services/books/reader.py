@@ -1,0 +1,64 @@
+"""Shared code for the services that follow the books database: the relay, the fraud service and the
+gateway's camt.054 notifier.
+
+Each keeps its own checkpoint, because their delivery guarantees differ.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.network_check import WrongNetwork
+from tallystick.services.books.processes import open_books
+from tallystick.services.books.read_snapshot import Books
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+T = TypeVar("T")
+
+
+def open_reader(config: BooksConfig, source: Path) -> Books:
+    """Open the books database configured in `source` (books.toml), with its genesis document.
+
+    The database connects on first use, and the caller must close it. Raises `OperationalError` if
+    the network file or the database URL is invalid.
+    """
+    try:
+        genesis = NetworkFile.load(config.network).genesis
+    except BadFile as error:
+        raise OperationalError(f"{source}: network: {error}") from None
+    return Books(open_books(config, source), genesis)
+
+
+async def retry(
+    attempt: Callable[[], Awaitable[T]],
+    blocked: Callable[[str], None],
+    delay_s: float,
+    ending: asyncio.Event | None = None,
+) -> T | None:
+    """Call `attempt` until it succeeds and return its result, or return None once `ending` is set.
+
+    After an `OperationalError` or `Refused`, call `blocked` with the reason and wait `delay_s`.
+    `WrongNetwork` is raised instead, because only the operator can resolve it.
+    """
+    ending = ending or asyncio.Event()
+    while not ending.is_set():
+        try:
+            return await attempt()
+        except WrongNetwork:
+            raise
+        except (OperationalError, Refused) as error:
+            blocked(error.detail if isinstance(error, Refused) else str(error))
+        await pause(delay_s, ending)
+    return None
+
+
+async def pause(seconds: float, ending: asyncio.Event) -> None:
+    """Sleep for `seconds`, or until `ending` is set."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await ending.wait()

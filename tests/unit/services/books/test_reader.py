@@ -1,0 +1,41 @@
+"""The retry loop shared by the services that follow the books database."""
+
+import asyncio
+
+import pytest
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.network_check import WrongNetwork
+from tallystick.services.books.reader import retry
+
+
+async def test_temporary_errors_are_reported_and_retried() -> None:
+    errors = [OperationalError("locked"), Refused(RejectReason.NOT_READY, "no blocks yet")]
+    reasons: list[str] = []
+
+    async def attempt() -> int:
+        if errors:
+            raise errors.pop(0)
+        return 7
+
+    assert await retry(attempt, reasons.append, 0) == 7
+    assert reasons == ["locked", "no blocks yet"]
+
+
+async def test_a_shutdown_interrupts_the_delay() -> None:
+    ending = asyncio.Event()
+
+    async def attempt() -> int:
+        raise OperationalError("locked")
+
+    assert await retry(attempt, lambda _: ending.set(), 3_600, ending) is None
+
+
+@pytest.mark.parametrize("error", [WrongNetwork("another network"), KeyError("a bug")])
+async def test_permanent_errors_are_not_retried(error: Exception) -> None:
+    async def attempt() -> None:
+        raise error
+
+    with pytest.raises(type(error)):
+        await retry(attempt, pytest.fail, 0)
