@@ -11,9 +11,8 @@ pools, threads and durability. Queries and the wording of database errors are in
 
 import asyncio
 import math
-import os
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -21,12 +20,12 @@ from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import structlog
-from sqlalchemy import Connection, Engine, create_engine, event, text
-from sqlalchemy.engine import URL
-from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
+from sqlalchemy import Connection, text
+from sqlalchemy.ext.asyncio import AsyncEngine
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.db.engines import postgres_engine, sqlite_engine
 from tallystick.services.db.errors import (
     RETRYABLE_READ_STATES,
     UNREACHABLE,
@@ -38,8 +37,7 @@ from tallystick.services.db.errors import (
     state_of,
 )
 from tallystick.services.db.network_filesystems import MOUNTS, network_file_system
-from tallystick.services.db.postgres_hosts import PREFER_STANDBY, connect
-from tallystick.services.db.postgres_options import options_of
+from tallystick.services.db.postgres_hosts import PREFER_STANDBY
 
 _log = structlog.get_logger("tallystick.books")
 
@@ -216,11 +214,12 @@ class SqliteDatabase:
         self._is_there = False
         """Whether the database file exists and is not empty."""
         self._log_bytes_max = self._log_bytes_next = log_bytes_max
-        self._reading = _sqlite(path, "BEGIN", ("query_only=ON",))
-        self._writing = _sqlite(
+        self._reading = sqlite_engine(path, "BEGIN", ("query_only=ON",), BUSY_MS / 1000)
+        self._writing = sqlite_engine(
             path,
             "BEGIN IMMEDIATE",
             ("journal_mode=WAL", f"cache_size=-{cache_kb}", f"journal_size_limit={log_bytes_max}"),
+            BUSY_MS / 1000,
         )
         self._readers = ThreadPoolExecutor(READERS, "books-read")
         self._writer = ThreadPoolExecutor(1, "books-write")
@@ -322,28 +321,6 @@ class SqliteDatabase:
         self._writing.dispose()
 
 
-def _sqlite(path: Path, begin: str, pragmas: tuple[str, ...]) -> Engine:
-    """Create a SQLite engine that starts transactions with `begin` instead of leaving it to the
-    driver.
-    """
-    engine = create_engine(
-        URL.create("sqlite", database=os.fspath(path)),
-        connect_args={"timeout": BUSY_MS / 1000, "check_same_thread": False},
-    )
-
-    @event.listens_for(engine, "connect")
-    def _connected(connection: Any, _: object) -> None:
-        connection.isolation_level = None
-        for pragma in pragmas:
-            connection.execute(f"PRAGMA {pragma}")
-
-    @event.listens_for(engine, "begin")
-    def _begun(connection: Connection) -> None:
-        connection.exec_driver_sql(begin)
-
-    return engine
-
-
 class PostgresDatabase:
     """A PostgreSQL database with an optional read replica."""
 
@@ -413,25 +390,19 @@ async def _run(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
 def _postgres(
     url: str, wanted: str, settings: dict[str, str], isolation: Any, only_reads: bool = False
 ) -> AsyncEngine:
-    """Create a connection pool that reconnects after a server restart or failover.
+    """Create a connection pool with the books service's settings.
 
     `wanted` selects the kind of server if the URL lists several hosts.
     """
-    options_of(url)  # report invalid options at startup
     own = {"application_name": "tallystick books", **settings}
     own["idle_in_transaction_session_timeout"] = str(IDLE_MS)
-
-    def connecting(*_: object, **options: Any) -> Awaitable[Any]:
-        return connect(url, wanted, own)
-
-    return create_async_engine(
-        "postgresql+asyncpg://",
+    return postgres_engine(
+        url,
+        wanted,
+        own,
+        READERS,
+        BUSY_MS / 1000,
         isolation_level=isolation,
         execution_options={"postgresql_readonly": True} if only_reads else {},
-        connect_args={"async_creator_fn": connecting},
-        pool_pre_ping=True,
-        pool_size=READERS,
-        max_overflow=0,
-        pool_timeout=BUSY_MS / 1000,
         pool_recycle=RENEW_S,
     )

@@ -15,16 +15,14 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
-from sqlalchemy import Connection, Engine, create_engine, event, insert, inspect, select, text
+from sqlalchemy import Connection, Engine, create_engine, insert, inspect, select, text
 from sqlalchemy.engine import URL
-from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.engines import postgres_engine, sqlite_engine
 from tallystick.services.db.errors import postgres_error_message, sqlite_error_message, state_of
 from tallystick.services.db.network_filesystems import network_file_system
-from tallystick.services.db.postgres_hosts import connect
-from tallystick.services.db.postgres_options import options_of
 from tallystick.services.personal_data import postgres_scrub
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing
 from tallystick.services.personal_data.person_keys import BOOK, KEYS, PEOPLE, TOGETHER_MAX
@@ -136,29 +134,15 @@ class SqliteKeys:
         self._writing = self._engine("BEGIN IMMEDIATE")
 
     def _engine(self, begin: str) -> Engine:
-        engine = create_engine(
-            URL.create("sqlite", database=os.fspath(self.path)),
-            connect_args={"timeout": BUSY_S, "check_same_thread": False},
-            pool_size=CONNECTIONS,
-            max_overflow=-1,
+        pragmas = (
+            "journal_mode=PERSIST",
+            "secure_delete=ON",
+            "synchronous=EXTRA",
+            "temp_store=MEMORY",
         )
-
-        @event.listens_for(engine, "connect")
-        def _connected(connection: Any, _: object) -> None:
-            connection.isolation_level = None
-            for pragma in (
-                "journal_mode=PERSIST",
-                "secure_delete=ON",
-                "synchronous=EXTRA",
-                "temp_store=MEMORY",
-            ):
-                connection.execute(f"PRAGMA {pragma}")
-
-        @event.listens_for(engine, "begin")
-        def _begun(connection: Connection) -> None:
-            connection.exec_driver_sql(begin)
-
-        return engine
+        return sqlite_engine(
+            self.path, begin, pragmas, BUSY_S, pool_size=CONNECTIONS, max_overflow=-1
+        )
 
     def exists(self) -> bool:
         return self.path.exists() and self.path.stat().st_size > 0
@@ -238,21 +222,9 @@ class PostgresKeys:
     def __init__(self, url: str, label: str = "the key database") -> None:
         """Start the connection thread. `label` names the database in error messages."""
         self._label = label
-        options_of(url)  # report invalid options at startup
         self.where = url.partition("?")[0].rpartition("@")[2]
         own = {"application_name": "tallystick people"}
-
-        def connecting(*_: object, **__: Any) -> Any:
-            return connect(url, "read-write", own)
-
-        self._engine = create_async_engine(
-            "postgresql+asyncpg://",
-            connect_args={"async_creator_fn": connecting},
-            pool_pre_ping=True,
-            pool_size=CONNECTIONS,
-            max_overflow=0,
-            pool_timeout=BUSY_S,
-        )
+        self._engine = postgres_engine(url, "read-write", own, CONNECTIONS, BUSY_S)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="people-keys", daemon=True

@@ -1,0 +1,85 @@
+"""Creates the SQLAlchemy engines of the books database and the key database.
+
+The callers choose the pragmas, isolation levels and pool sizes, because their durability and
+erasure requirements differ.
+"""
+
+import os
+from collections.abc import Awaitable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy import Connection, Engine, create_engine, event
+from sqlalchemy.engine import URL
+from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
+
+from tallystick.services.db.postgres_hosts import connect
+from tallystick.services.db.postgres_options import options_of
+
+
+def sqlite_engine(
+    path: Path, begin: str, pragmas: Sequence[str], busy_s: float, **options: Any
+) -> Engine:
+    """Create an engine for a SQLite file, which is opened on first use.
+
+    Args:
+        path: The database file.
+        begin: The statement that starts each transaction, in place of the driver's implicit BEGIN.
+        pragmas: Settings for each new connection, such as "query_only=ON".
+        busy_s: How long to wait for another connection's lock.
+        options: Further arguments for `create_engine`.
+    """
+    engine = create_engine(
+        URL.create("sqlite", database=os.fspath(path)),
+        connect_args={"timeout": busy_s, "check_same_thread": False},
+        **options,
+    )
+
+    @event.listens_for(engine, "connect")
+    def configure(connection: Any, _: object) -> None:
+        connection.isolation_level = None
+        for pragma in pragmas:
+            connection.execute(f"PRAGMA {pragma}")
+
+    @event.listens_for(engine, "begin")
+    def start_transaction(connection: Connection) -> None:
+        connection.exec_driver_sql(begin)
+
+    return engine
+
+
+def postgres_engine(
+    url: str,
+    target: str,
+    settings: Mapping[str, str],
+    connections: int,
+    busy_s: float,
+    **options: Any,
+) -> AsyncEngine:
+    """Create a PostgreSQL connection pool that reconnects after a server restart or failover.
+
+    Args:
+        url: The connection URL.
+        target: The kind of server to select if the URL lists several hosts, such as "read-write".
+        settings: Server settings for each new connection.
+        connections: The size of the pool.
+        busy_s: How long to wait for a free connection.
+        options: Further arguments for `create_async_engine`.
+
+    Raises:
+        OperationalError: The URL has an unsupported option.
+    """
+    options_of(url)  # report invalid options at startup
+
+    def open_connection(*_: object, **__: object) -> Awaitable[Any]:
+        return connect(url, target, dict(settings))
+
+    return create_async_engine(
+        "postgresql+asyncpg://",
+        connect_args={"async_creator_fn": open_connection},
+        pool_pre_ping=True,
+        pool_size=connections,
+        max_overflow=0,
+        pool_timeout=busy_s,
+        **options,
+    )
