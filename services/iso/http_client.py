@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.bounds import BODY_BYTES_MAX
 from tallystick.services.books.config import load_config as load_books
@@ -56,10 +57,10 @@ def send(config: IsoConfig, file: Path) -> Said:
     context.check_hostname = False  # the certificate is pinned
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.load_verify_locations(load_books(config.books).tls_certificate)
-    host, _, port = config.listen.rpartition(":")
+    address = HostPort.parse(config.listen)
     seconds = config.answer_s + MARGIN_S
     connection = http.client.HTTPSConnection(
-        host.strip("[]"), int(port), timeout=seconds, context=context
+        address.host, address.port, timeout=seconds, context=context
     )
     try:
         headers = {
