@@ -20,6 +20,7 @@ from tallystick.node.api import (
 )
 from tallystick.node.api.cpu_throttle import Turns
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
+from tallystick.node.api.description import ABOUT
 from tallystick.server.http.middleware import Front, Handler, make_frame
 from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
@@ -69,5 +70,5 @@ def make_app(
     app[TURNS] = Turns()
     app[block_feed.WAITING] = set()
     app.on_shutdown.append(block_feed.end_waits)
-    app[OPENAPI] = encode_document(openapi_document(routes, parts.version))
+    app[OPENAPI] = encode_document(openapi_document(routes, parts.version, ABOUT))
     return app

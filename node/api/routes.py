@@ -13,6 +13,7 @@ from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import HealthResponse
 
 _SUBMITTERS = frozenset({Scope.SUBMIT})
 _READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
@@ -93,6 +94,8 @@ ROUTES: tuple[Route, ...] = (
         ),
         served_by_observer=False,
         short_response=schemas.ShortTransactionsResponse,
+        msgpack_request="msgpack [wait 1..3, timeout_ms, [transaction bytes, ...]]",
+        msgpack_response="msgpack [[state 0..4, body id, reason number, height, index], ...], [bundle, ...]",
     ),
     Route(
         "receipt",
@@ -390,7 +393,7 @@ ROUTES: tuple[Route, ...] = (
         "/healthz",
         None,
         "Liveness check. Returns 200 unless the node has halted.",
-        schemas.HealthResponse,
+        HealthResponse,
         refusals=(RejectReason.NOT_READY,),
     ),
     Route(

@@ -386,12 +386,6 @@ class WhyStalledResponse(_Model):
     last_final_age_ms: int
 
 
-class HealthResponse(_Model):
-    """The response of a successful liveness check."""
-
-    status: Literal["ok"]
-
-
 class ReadyResponse(_Model):
     """Whether the node is ready for requests. If it is not, `missing` lists the reasons."""
 

@@ -15,29 +15,7 @@ from tallystick.server.http.error_responses import CONTENT_TYPE, status_of
 from tallystick.server.http.route import Route
 
 _REF = "#/components/schemas/{model}"
-_PATH_PATTERNS = {
-    "account": "^(0x)?[0-9a-fA-F]{40}$",
-    "address": "^(0x)?[0-9a-fA-F]{40}$",
-    "id": "^(0x)?[0-9a-fA-F]{64}$",
-    "height": "^[0-9]{1,18}$",
-    "bank": "^[0-9]{1,10}$",
-}
-_QUERY_PATTERNS = {
-    "name": r"^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members)$",
-    "digest": _PATH_PATTERNS["id"],
-    "body_id": _PATH_PATTERNS["id"],
-    "valid_until_ms": "^[0-9]{1,16}$",
-    "read": "^(local|quorum)$",
-    "form": "^(document|note)$",
-    "receipts": "^yes$",
-    "batches": "^(each|once)$",
-    "from": "^[0-9]{1,18}$",
-    "to": "^[0-9]{1,18}$",
-    "wait_ms": "^[0-9]{1,18}$",
-    "level": "^[0-9]{1,5}$",
-    "opened": "^[0-9]{1,13}-[0-9]{1,7}$",
-}
-
+_MSGPACK: Final = "application/msgpack"
 
 REQUEST_ID: Final = {
     "name": request_ids.HEADER,
@@ -62,15 +40,7 @@ class About:
     headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
 
 
-NODE: Final = About(
-    "Tallystick node",
-    "Interbank settlement API. Every outcome has a receipt that can be verified offline.",
-    _PATH_PATTERNS,
-    _QUERY_PATTERNS,
-)
-
-
-def openapi_document(routes: Sequence[Route], version: str, about: About = NODE) -> dict[str, Any]:
+def openapi_document(routes: Sequence[Route], version: str, about: About) -> dict[str, Any]:
     """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
@@ -108,19 +78,11 @@ def _operation(route: Route, about: About) -> dict[str, Any]:
         operation["description"] = f"Requires the scope {names}{payer * route.for_payer}."
         operation["security"] = [{"bearer": []}, {"certificate": []}]
     if route.request is not None:
-        operation["requestBody"] = {
-            "required": True,
-            "content": {
-                "application/json": {"schema": _ref(route.request)},
-                "application/msgpack": {
-                    "schema": {
-                        "type": "string",
-                        "format": "binary",
-                        "description": "msgpack [wait 1..3, timeout_ms, [transaction bytes, ...]]",
-                    }
-                },
-            },
-        }
+        content: dict[str, Any] = {"application/json": {"schema": _ref(route.request)}}
+        if route.msgpack_request:
+            binary = {"type": "string", "format": "binary", "description": route.msgpack_request}
+            content[_MSGPACK] = {"schema": binary}
+        operation["requestBody"] = {"required": True, "content": content}
     return operation
 
 
@@ -173,11 +135,8 @@ def _good(route: Route, kind: str) -> dict[str, Any]:
             return {"schema": {"anyOf": [_ref(route.response), _ref(route.short_response)]}}
         return {"schema": {"type": "object"} if route.response is None else _ref(route.response)}
     schema = {"type": "string"}
-    if kind == "application/msgpack":
-        schema |= {
-            "format": "binary",
-            "description": "msgpack [[state 0..4, body id, reason number, height, index], ...], [bundle, ...]",
-        }
+    if kind == _MSGPACK:
+        schema |= {"format": "binary", "description": route.msgpack_response}
     elif kind == "application/octet-stream":
         schema["format"] = "binary"
     return {"schema": schema}

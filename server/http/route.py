@@ -56,6 +56,10 @@ class Route:
 
     short_response: type[BaseModel] | None = None
     """A more compact alternative to `response` that the client can request."""
+    msgpack_request: str = ""
+    """Describes the msgpack request body, or is empty if the route accepts only JSON."""
+    msgpack_response: str = ""
+    """Describes the msgpack response body, if `kinds` includes it."""
 
     def permits(self, scopes: frozenset[Scope]) -> bool:
         """Return whether a principal with `scopes` may use the route."""

@@ -1,6 +1,6 @@
-"""JSON types and the error document that all servers share."""
+"""JSON types and response models that all servers share."""
 
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, StringConstraints
 
@@ -25,3 +25,11 @@ class Problem(BaseModel):
     retryable: bool
     request_id: str | None = None
     """The request id, as in the X-Request-Id header and the server's log."""
+
+
+class HealthResponse(BaseModel):
+    """The response of a successful liveness check."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    status: Literal["ok"]

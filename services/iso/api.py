@@ -21,7 +21,6 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api import schemas as common
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.access_control import Gate
 from tallystick.server.http.error_responses import Voice
@@ -29,6 +28,7 @@ from tallystick.server.http.metrics import metrics_answer
 from tallystick.server.http.middleware import PRINCIPAL, Front, Handler, make_frame
 from tallystick.server.http.openapi import OPENAPI, About, encode_document, openapi_document
 from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import HealthResponse
 from tallystick.server.http.version import release
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
@@ -91,7 +91,7 @@ ROUTES: Final = (
         "/healthz",
         None,
         "Liveness check. Returns 200 while the process is running.",
-        common.HealthResponse,
+        HealthResponse,
     ),
     Route(
         "readyz",

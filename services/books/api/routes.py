@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api import schemas as common
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.openapi import REQUEST_ID, About
 from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import HealthResponse
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.fraud_alert_routes import NOTICES_ROUTES
 from tallystick.services.books.api.payees_routes import PAYEES_ROUTES
@@ -301,7 +301,7 @@ ROUTES: tuple[Route, ...] = (
         "/healthz",
         None,
         "Liveness check. Returns 200 while the process is running.",
-        common.HealthResponse,
+        HealthResponse,
     ),
     Route(
         "readyz",

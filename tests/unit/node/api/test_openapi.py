@@ -9,13 +9,14 @@ from typing import Any
 import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.api.description import ABOUT
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.node.api.schemas import plain
 from tallystick.server.http.error_responses import status_of
 from tallystick.server.http.openapi import openapi_document
 from tests.unit.network.wire import examples
 
-DOCUMENT = openapi_document(ROUTES, "1")
+DOCUMENT = openapi_document(ROUTES, "1", ABOUT)
 
 
 def references(value: Any) -> Iterator[str]:
@@ -33,7 +34,7 @@ def test_it_is_openapi_3_1_with_every_route_and_no_other() -> None:
     assert DOCUMENT["openapi"] == "3.1.0"
     described = {(m.upper(), p) for p, item in DOCUMENT["paths"].items() for m in item}
     assert described == {(route.method, route.path) for route in ROUTES}
-    reading = openapi_document(observer_routes(), "1")
+    reading = openapi_document(observer_routes(), "1", ABOUT)
     assert "/v1/transactions" not in reading["paths"]
 
 

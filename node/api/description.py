@@ -1,0 +1,36 @@
+"""The title and parameter patterns of the node's OpenAPI document."""
+
+from typing import Final
+
+from tallystick.server.http.openapi import About
+
+_PATH_PATTERNS = {
+    "account": "^(0x)?[0-9a-fA-F]{40}$",
+    "address": "^(0x)?[0-9a-fA-F]{40}$",
+    "id": "^(0x)?[0-9a-fA-F]{64}$",
+    "height": "^[0-9]{1,18}$",
+    "bank": "^[0-9]{1,10}$",
+}
+_QUERY_PATTERNS = {
+    "name": r"^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members)$",
+    "digest": _PATH_PATTERNS["id"],
+    "body_id": _PATH_PATTERNS["id"],
+    "valid_until_ms": "^[0-9]{1,16}$",
+    "read": "^(local|quorum)$",
+    "form": "^(document|note)$",
+    "receipts": "^yes$",
+    "batches": "^(each|once)$",
+    "from": "^[0-9]{1,18}$",
+    "to": "^[0-9]{1,18}$",
+    "wait_ms": "^[0-9]{1,18}$",
+    "level": "^[0-9]{1,5}$",
+    "opened": "^[0-9]{1,13}-[0-9]{1,7}$",
+}
+
+
+ABOUT: Final = About(
+    "Tallystick node",
+    "Interbank settlement API. Every outcome has a receipt that can be verified offline.",
+    _PATH_PATTERNS,
+    _QUERY_PATTERNS,
+)
