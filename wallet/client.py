@@ -100,11 +100,13 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             BadFile: The network file, genesis file or token is invalid.
         """
         self.network = network if isinstance(network, NetworkFile) else NetworkFile.load(network)
+        """The contents of `network.json`: the genesis document and the servers' addresses."""
         genesis = self.network.genesis
         self.terms = Terms.of(genesis)
         self.digester = Digester(Domain(self.terms.chain, genesis_hash(genesis)))
         self.checker = Checker(genesis)
         self.signer = signer
+        """The key that signs transactions, or None for a read-only wallet."""
         self.now_ms = now_ms
         self.own_account = self._find_account(account)
         chain, key = certificate or (None, None)
@@ -118,6 +120,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms)
         books = self.network.books_balancers or self.network.books
         self.books = BooksClient(books, self.endpoints, self.checker, self.terms)
+        """The client for the books service."""
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._earlier = Earlier(self.reader, self.checker, self.used_ids)

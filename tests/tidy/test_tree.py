@@ -132,18 +132,22 @@ def test_every_document_that_a_newcomer_looks_for_is_there() -> None:
 
 @pytest.mark.control("PCI 6.3.2", "packages are installed by their hashes")
 def test_requirements_are_locked_by_hash() -> None:
-    for name in ("requirements.lock", "requirements-dev.lock"):
+    for name, fewest in (
+        ("requirements.lock", 40),
+        ("requirements-dev.lock", 40),
+        ("requirements-docs.lock", 20),
+    ):
         text = (ROOT / name).read_text()
         pins = re.findall(r"^[a-z0-9][\w.-]*(?:\[[\w,]+\])?==", text, re.MULTILINE)
         blocks = [
             block for block in re.split(r"^(?=[a-z0-9])", text, flags=re.MULTILINE) if "==" in block
         ]
-        assert len(pins) > 40
+        assert len(pins) > fewest
         assert [block.split()[0] for block in blocks if "--hash=sha256:" not in block] == []
 
 
 def test_the_scripts_are_a_few_lines_of_shell_around_checked_python() -> None:
-    for name in ("demo", "test", "bench", "sim", "replay", "verifier", "build", "controls"):
+    for name in ("demo", "test", "bench", "sim", "replay", "verifier", "build", "controls", "docs"):
         shell = ROOT / "scripts" / name
         assert shell.stat().st_mode & 0o111, f"{shell} is not executable"
         assert len(shell.read_text().splitlines()) <= 6

@@ -4,6 +4,7 @@ import asyncio
 import re
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -78,6 +79,16 @@ def test_counters_that_alarms_watch_are_there_before_the_first_error() -> None:
         'tallystick_submitted_transactions_total{reason="OVERLOADED",state="refused"}',
     ):
         assert f"{series} 0.0" in shown
+
+
+def test_the_reference_lists_every_metric_with_its_labels(metrics: dict[str, set[str]]) -> None:
+    page = (Path(__file__).resolve().parents[4] / "docs/reference/metrics.md").read_text("utf-8")
+    rows = dict(re.findall(r"^\| `(\w+)` (.*)", page, re.MULTILINE))
+    for series, labels in metrics.items():
+        family = re.sub(r"_(bucket|count|sum|total|created)$", "", series)
+        row = rows.get(series) or rows.get(family) or rows.get(f"{family}_total") or ""
+        assert row or series == "up", f"scripts/reference/metrics_page.py does not find {series}"
+        assert [label for label in labels - {"le"} if f"`{label}`" not in row] == []
 
 
 def labels_in(registry: CollectorRegistry) -> dict[str, set[str]]:

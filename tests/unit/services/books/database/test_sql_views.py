@@ -1,5 +1,8 @@
 """Analysts read the books with any SQL client: the views say what the contracts say, and an analyst sees nothing else."""
 
+import re
+from pathlib import Path
+
 import pytest
 from sqlalchemy import Connection, text
 
@@ -9,6 +12,8 @@ from tallystick.services.books.rebuild import rebuild
 from tests.books.ledgers import Everyday, everyday, filled_books
 from tests.books.postgres import Server
 
+PAGE = Path(__file__).resolve().parents[5] / "docs/reference/sql-views.md"
+
 
 def rows(connection: Connection, statement: str) -> list[tuple[object, ...]]:
     return [tuple(row) for row in connection.execute(text(statement))]
@@ -17,6 +22,24 @@ def rows(connection: Connection, statement: str) -> list[tuple[object, ...]]:
 @pytest.fixture(scope="module")
 def town() -> Everyday:
     return everyday()
+
+
+async def test_the_reference_lists_every_column_and_its_query_runs(
+    database: Database, town: Everyday
+) -> None:
+    def columns(connection: Connection, view: str) -> list[str]:
+        return list(connection.execute(text(f"SELECT * FROM {view} LIMIT 0")).keys())
+
+    await filled_books(database, town.town)
+    page = PAGE.read_text("utf-8")
+    sections = re.findall(r"^### `(v1_\w+)`\n([^#]*)", page, re.MULTILINE)
+    assert len(sections) == 5
+    for view, section in sections:
+        assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == await database.read(
+            columns, view
+        )
+    (query,) = re.findall(r"^SELECT [^;]*", page, re.MULTILINE)
+    assert await database.read(rows, query.replace("01-06", "01-07").replace("01-05", "01-06"))
 
 
 async def test_balances_are_those_of_the_ledger(database: Database, town: Everyday) -> None:

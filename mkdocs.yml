@@ -1,0 +1,149 @@
+# The manual's site. Build it with ./scripts/docs.
+site_name: Tallystick
+site_description: A permissioned settlement network for banks
+site_dir: build/site
+use_directory_urls: false  # pages also open directly from disk
+strict: true
+hooks:
+  - scripts/reference/site_hook.py  # publishes files from outside docs/ under repository/
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+not_in_nav: |
+  /repository/
+
+theme:
+  name: material
+  font: false  # the site loads nothing from other hosts
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.tabs
+    - search.highlight
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: black
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: black
+extra_css:
+  - site.css
+
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      # The same anchors as on GitHub.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+nav:
+  - Start:
+      - README.md
+      - quickstart.md
+      - About Tallystick: repository/README.md
+      - Changelog: repository/CHANGELOG.md
+  - Concepts:
+      - concepts/overview.md
+      - concepts/accounts-and-assets.md
+      - concepts/payment-lifecycle.md
+      - concepts/idempotency.md
+      - concepts/finality-and-receipts.md
+      - concepts/consensus.md
+      - concepts/aml-limits-and-holds.md
+      - concepts/privacy.md
+      - concepts/governance.md
+      - repository/GLOSSARY.md
+  - Guides:
+      - guides/accept-payments.md
+      - guides/send-payments.md
+      - guides/test-your-app.md
+      - guides/payment-files.md
+      - guides/payees.md
+      - guides/history-and-statements.md
+      - guides/web-interface.md
+      - guides/webhooks.md
+      - guides/kafka.md
+      - guides/web3.md
+      - guides/iso20022-gateway.md
+      - guides/review-held-payments.md
+      - guides/change-limits.md
+      - guides/fraud-scoring.md
+      - guides/data-subject-requests.md
+      - JavaScript package: repository/js/package/README.md
+  - Operations:
+      - operations/requirements.md
+      - operations/install.md
+      - operations/run-a-node.md
+      - operations/join-a-network.md
+      - operations/validators.md
+      - operations/authentication.md
+      - operations/keys.md
+      - operations/monitoring.md
+      - operations/logs.md
+      - operating/alarms.md
+      - operations/backup-and-recovery.md
+      - operations/books-backup.md
+      - operations/books-database.md
+      - operations/books-cache.md
+      - operations/checkpoints.md
+      - operations/load-balancing.md
+      - operations/api-gateways.md
+      - operations/external-services.md
+      - operations/upgrade.md
+      - operations/troubleshooting.md
+  - Reference:
+      - reference/python-sdk.md
+      - reference/cli.md
+      - reference/node-api.md
+      - reference/node-routes.md
+      - reference/books-api.md
+      - reference/books-routes.md
+      - reference/gateway-routes.md
+      - reference/iso20022.md
+      - reference/settings.md
+      - reference/reason-codes.md
+      - reference/metrics.md
+      - reference/sql-views.md
+      - reference/wire-formats.md
+      - reference/benchmarks.md
+      - reference/fraud-model-evaluation.md
+  - Security:
+      - repository/THREAT_MODEL.md
+      - repository/SECURITY.md
+      - security/compliance-controls.md
+      - security/simulation.md
+      - security/campaign-pbft.md
+      - security/campaign-raft.md
+  - Internals:
+      - internals/architecture.md
+      - internals/testing.md
+      - repository/CONTRIBUTING.md
+      - repository/contracts/CHANGING.md
+      - Package designs:
+          - consensus: repository/consensus/DESIGN.md
+          - consensus/pbft: repository/consensus/pbft/DESIGN.md
+          - consensus/raft: repository/consensus/raft/DESIGN.md
+          - contracts: repository/contracts/DESIGN.md
+          - network/iso20022: repository/network/iso20022/DESIGN.md
+          - network/proofs: repository/network/proofs/DESIGN.md
+          - network/transport: repository/network/transport/DESIGN.md
+          - network/wire: repository/network/wire/DESIGN.md
+          - node: repository/node/DESIGN.md
+          - node/api: repository/node/api/DESIGN.md
+          - node/core: repository/node/core/DESIGN.md
+          - node/maintenance: repository/node/maintenance/DESIGN.md
+          - node/observer: repository/node/observer/DESIGN.md
+          - node/runtime: repository/node/runtime/DESIGN.md
+          - node/storage: repository/node/storage/DESIGN.md
+          - services/books: repository/services/books/DESIGN.md
+          - services/fraud: repository/services/fraud/DESIGN.md
+          - services/iso: repository/services/iso/DESIGN.md
+          - services/personal_data: repository/services/personal_data/DESIGN.md
+          - services/relay: repository/services/relay/DESIGN.md
+          - wallet: repository/wallet/DESIGN.md

@@ -1,0 +1,175 @@
+"""Generates `metrics.md` from the calls that declare Prometheus metrics.
+
+Many metrics exist only in a running server with certain settings, so this module reads the
+declarations from the source code. `tests/unit/cli/alerts/test_metrics.py` compares the page with
+real registries.
+"""
+
+import ast
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from reference.formatting import codes, escape, page, table, wrap
+from reference.source import ROOT
+
+SECTIONS: Final = (
+    ("Nodes", ("node",), "Validators and observers export these metrics on their API port."),
+    (
+        "Books service",
+        ("services/books",),
+        "The books service exports these metrics on its API port.",
+    ),
+    (
+        "ISO 20022 gateway",
+        ("services/iso",),
+        "The gateway exports these metrics on its `listen` address.",
+    ),
+    (
+        "Kafka relay",
+        ("services/relay",),
+        "The relay exports these metrics on its `listen` address.",
+    ),
+    (
+        "Fraud service",
+        ("services/fraud",),
+        "The fraud service exports these metrics on its `listen` address.",
+    ),
+    (
+        "HTTP requests and authentication",
+        ("server/http", "server/auth"),
+        "Nodes, the books service, the web3 server and the ISO 20022 gateway export these metrics.",
+    ),
+    (
+        "Shared rate limits",
+        ("server/ratelimit",),
+        "Nodes, the books service and the web3 server export this metric if `limits_store` is set.",
+    ),
+    ("Credential expiry", ("server/process",), "Nodes and the books service export this metric."),
+)
+"""Each section's title, the folders whose metrics it lists, and its introduction."""
+
+INTRODUCTION: Final = """\
+Every Tallystick server exports Prometheus metrics at `/metrics`. This page lists the metrics of
+each server. [Monitoring](../operations/monitoring.md) explains how to collect them, and the
+[alert runbooks](../operating/alarms.md) explain the alerts that use them.
+
+A histogram is exported as three series, with the suffixes `_bucket`, `_count` and `_sum`. A metric
+of an optional feature appears only if that feature is configured."""
+
+PROCESS: Final = """\
+## Process metrics
+
+Every server exports the standard process metrics of the Prometheus client.
+
+| Metric | Type | Description |
+|---|---|---|
+| `process_cpu_seconds_total` | counter | User and system CPU time. |
+| `process_max_fds` | gauge | Maximum number of open file descriptors. |
+| `process_open_fds` | gauge | Number of open file descriptors. |
+| `process_resident_memory_bytes` | gauge | Resident memory size. |
+| `process_start_time_seconds` | gauge | Start time of the process, as a Unix timestamp. |
+| `process_virtual_memory_bytes` | gauge | Virtual memory size. |"""
+
+_PREFIX: Final = "tallystick_"
+_CLASS: Final = re.compile(r"(Counter|Gauge|Histogram|Summary)(MetricFamily)?")
+
+Bindings = dict[str, ast.expr]
+
+
+@dataclass(frozen=True, order=True, slots=True)
+class Metric:
+    """One metric, under the name that Prometheus stores."""
+
+    name: str
+    kind: str
+    labels: tuple[str, ...]
+    description: str
+
+
+def generate() -> str:
+    blocks = [INTRODUCTION]
+    for title, folders, introduction in SECTIONS:
+        rows = [
+            (f"`{each.name}`", each.kind, codes(each.labels), escape(each.description))
+            for each in sorted({metric for folder in folders for metric in declared_in(folder)})
+        ]
+        blocks += [
+            f"## {title}",
+            wrap(introduction),
+            table(("Metric", "Type", "Labels", "Description"), rows),
+        ]
+    return page("Metrics reference", *blocks, PROCESS)
+
+
+def declared_in(folder: str) -> Iterator[Metric]:
+    """Yield the metrics that the modules in a folder declare."""
+    for path in (ROOT / folder).rglob("*.py"):
+        text = path.read_text("utf-8")
+        if "prometheus_client" in text or "telemetry.watch(" in text:
+            yield from _visit(ast.parse(text), {})
+
+
+def _visit(node: ast.AST, bindings: Bindings) -> Iterator[Metric]:
+    """Find declarations below `node`. Track simple assignments, and unroll loops over tables."""
+    match node:
+        case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(
+            ast.Name(name), _, ast.expr() as value
+        ):
+            bindings[name] = value
+        case ast.FunctionDef():
+            parameters = {each.arg for each in node.args.args}
+            bindings = {name: bound for name, bound in bindings.items() if name not in parameters}
+        case ast.For(ast.Tuple(targets), rows) if _items(rows, bindings):
+            for row in _items(rows, bindings):
+                values = dict(zip(map(ast.unparse, targets), _items(row, bindings), strict=False))
+                for statement in node.body:
+                    yield from _visit(statement, bindings | values)
+            return
+        case ast.Call() if metric := _declaration(node, bindings):
+            yield metric
+    for child in ast.iter_child_nodes(node):
+        yield from _visit(child, bindings)
+
+
+def _declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
+    """Read a call of a Prometheus class, or of the node's `Telemetry.watch` or `_counter`."""
+    function = ast.unparse(call.func).rpartition(".")[2]
+    given = {each.arg: each.value for each in call.keywords}
+    if function in ("watch", "_counter"):
+        given |= zip(("name", "help", "read", "label", "kind"), call.args, strict=False)
+        default = "counter" if function == "_counter" else "gauge"
+        prefix, kind = _PREFIX, _string(given.get("kind"), bindings) or default
+        labels = [given.get("label")]
+    elif known := _CLASS.fullmatch(function):
+        given |= zip(("name", "help", "labelnames"), call.args, strict=False)
+        prefix, kind = "", known[1].lower()
+        labels = [*_items(given.get("labels") or given.get("labelnames"), bindings)]
+    else:
+        return None
+    name, description = _string(given.get("name"), bindings), _string(given.get("help"), bindings)
+    if not name or not description:
+        return None
+    names = tuple(filter(None, (_string(each, bindings) for each in labels)))
+    return Metric(prefix + name + "_total" * (kind == "counter"), kind, names, description)
+
+
+def _items(node: ast.expr | None, bindings: Bindings) -> list[ast.expr]:
+    value = bindings.get(node.id) if isinstance(node, ast.Name) else node
+    return value.elts if isinstance(value, ast.Tuple | ast.List) else []
+
+
+def _string(node: ast.expr | None, bindings: Bindings) -> str | None:
+    """Evaluate a string expression, or return None if its value is known only at run time."""
+    match node:
+        case ast.Constant(str(text)):
+            return text
+        case ast.Name(name) if name in bindings:
+            return _string(bindings[name], {k: v for k, v in bindings.items() if k != name})
+        case ast.FormattedValue(value):
+            return _string(value, bindings)
+        case ast.JoinedStr(values):
+            parts = [_string(each, bindings) for each in values]
+            return None if None in parts else "".join(filter(None, parts))
+    return None

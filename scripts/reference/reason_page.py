@@ -1,0 +1,69 @@
+"""Generates `reason-codes.md` from `RejectReason`."""
+
+from typing import Final
+
+from reference.formatting import escape, page, table
+from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason
+from tallystick.server.http.error_responses import status_of
+
+INTRODUCTION: Final = """\
+A reason code says why a request failed or why a transaction did not settle. Codes and their numbers
+never change, so programs can match on them. The messages may be reworded in any release."""
+
+BEFORE_ORDERING: Final = """\
+## Errors before ordering
+
+A server returns these codes when it does not accept a request. The request produces no receipt.
+Verifiers use some of the same codes for invalid blocks and proofs. If a code is retryable, the same
+request may succeed later.
+
+The HTTP status applies when the code is the response to the whole request. `OVERSIZED` has status
+413 if the request body is too large or contains too many transactions. `BAD_REQUEST` can also have
+status 405, 408, 415 or 417."""
+
+IN_RECEIPTS: Final = """\
+## Reasons in receipts
+
+The ledger records these codes when it executes a transaction, and they appear in the transaction's
+receipt. A node can also return `UNKNOWN_ACCOUNT` and `WRONG_KEYS` before ordering."""
+
+OTHERS: Final = f"""\
+## Server failures
+
+These two codes have no number. After either of them, a submitted transaction may or may not have
+been accepted. Send the same signed transaction again, or look it up by account and id.
+
+| Code | HTTP status | Meaning |
+|---|---|---|
+| `INTERNAL` | 500 | The server failed unexpectedly. Its log has the cause. |
+| `UNAVAILABLE` | 503 | The server is stopping, or a resource such as its disk or database failed. |
+
+## Codes from later releases
+
+Numbers from {FIRST_BY_NUMBER} are reserved for later releases. A verifier accepts a receipt with such a number.
+If the verifier does not know the number, it reports a code such as `REASON_{FIRST_BY_NUMBER}`."""
+
+
+def generate() -> str:
+    reasons = sorted(RejectReason, key=lambda reason: reason.number)
+    errors = [
+        (
+            f"`{r.code}`",
+            str(r.number),
+            str(status_of(r)),
+            "yes" if r.retryable else "no",
+            escape(r.sentence),
+        )
+        for r in reasons
+        if not r.on_ledger
+    ]
+    outcomes = [(f"`{r.code}`", str(r.number), escape(r.sentence)) for r in reasons if r.on_ledger]
+    return page(
+        "Reason codes",
+        INTRODUCTION,
+        BEFORE_ORDERING,
+        table(("Code", "Number", "HTTP status", "Retryable", "Message"), errors),
+        IN_RECEIPTS,
+        table(("Code", "Number", "Message"), outcomes),
+        OTHERS,
+    )

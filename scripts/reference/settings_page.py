@@ -1,0 +1,82 @@
+"""Generates `settings.md` from the settings dataclasses and the docstrings of their fields."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import MISSING, Field, fields, is_dataclass
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
+
+from reference.docstrings import to_markdown
+from reference.formatting import codes, escape, link, page, table
+from reference.source import field_docstrings
+from tallystick.node.config import NodeConfig
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.iso.config import IsoConfig
+from tallystick.services.relay.config import RelayConfig
+
+FILES: Final[tuple[tuple[str, type, str], ...]] = (
+    ("node.toml", NodeConfig, "[A validator or an observer](../operations/run-a-node.md)"),
+    ("books.toml", BooksConfig, "[The books service](../guides/history-and-statements.md)"),
+    ("iso.toml", IsoConfig, "[The ISO 20022 gateway](../guides/iso20022-gateway.md)"),
+    ("relay.toml", RelayConfig, "[The Kafka relay](../guides/kafka.md)"),
+    ("fraud.toml", FraudConfig, "[The fraud scoring service](../guides/fraud-scoring.md)"),
+)
+
+INTRODUCTION: Final = """\
+Each server reads its settings from one TOML file. This page lists every setting of these files.
+
+- A relative path is resolved against the folder that contains the settings file.
+- An unknown setting is an error. The server reports all errors in the file together.
+- Top-level settings must appear above the first `[table]` header."""
+
+_TYPES: Final[dict[Any, str]] = {
+    int: "integer",
+    str: "string",
+    bool: "boolean",
+    Path: "path",
+    tuple[str, ...]: "list of strings",
+    dict[str, str]: "table of strings",
+}
+
+
+def generate() -> str:
+    index = [(link(f"`{name}`", name), process) for name, _, process in FILES]
+    blocks = [INTRODUCTION, table(("File", "Configures"), index)]
+    for name, kind, _ in FILES:
+        blocks += [f"## `{name}`", *_settings(kind)]
+    return page("Settings reference", *blocks)
+
+
+def _settings(kind: Any) -> Iterator[str]:
+    """Yield a table of the plain settings, then a section for each nested TOML table."""
+    hints, docstrings = get_type_hints(kind), field_docstrings(kind)
+    rows, nested = [], []
+    for field in fields(kind):
+        hint, name = hints[field.name], field.name
+        if not field.compare:  # The loader records the file's own path in such a field.
+            continue
+        if is_dataclass(hint):
+            nested += [f"### `[{name}]`", to_markdown(docstrings[name]), *_settings(hint)]
+        elif get_origin(hint) is tuple and is_dataclass(row := get_args(hint)[0]):
+            nested += [f"### `[[{name}]]`", to_markdown(docstrings[name]), *_settings(row)]
+        else:
+            rows.append((f"`{name}`", _type(hint), _default(field), escape(docstrings[name])))
+    yield table(("Setting", "Type", "Default", "Description"), rows)
+    yield from nested
+
+
+def _type(hint: Any) -> str:
+    if get_origin(hint) is UnionType:
+        return " or ".join(_type(each) for each in get_args(hint) if each is not NoneType)
+    if get_origin(hint) is Literal:
+        return codes(map(json.dumps, get_args(hint)))
+    return _TYPES[hint]
+
+
+def _default(field: Field[object]) -> str:
+    value = field.default if field.default_factory is MISSING else field.default_factory()
+    if value is MISSING:
+        return "required"
+    return "not set" if value is None else f"`{json.dumps(value, default=str)}`"

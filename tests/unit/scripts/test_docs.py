@@ -1,0 +1,132 @@
+"""The generated reference is up to date, and the manual builds into a site without broken links."""
+
+import re
+import shutil
+import subprocess
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+import tallystick
+from reference.docstrings import to_markdown
+from reference.formatting import table, wrap
+
+ROOT = Path(__file__).resolve().parents[3]
+REFERENCE = ROOT / "docs/reference"
+
+needs_mkdocs = pytest.mark.skipif(
+    find_spec("mkdocs") is None, reason="MkDocs is not installed (./scripts/setup --docs)"
+)
+
+
+def run(*arguments: str | Path, cwd: Path = ROOT) -> tuple[int, str]:
+    command = [sys.executable, *map(str, arguments)]
+    ran = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    return ran.returncode, ran.stdout + ran.stderr
+
+
+def test_the_generated_pages_are_up_to_date() -> None:
+    code, output = run("scripts/docs.py", "check")
+    assert code == 0, output
+
+
+@pytest.mark.campaign
+def test_a_stale_page_is_reported_with_the_command_that_fixes_it(tmp_path: Path) -> None:
+    shutil.copytree(REFERENCE, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "reason-codes.md").write_text("stale")
+    code, output = run("scripts/docs.py", "check", "--out", tmp_path)
+    assert code == 1
+    assert "reason-codes.md" in output
+    assert "./scripts/docs generate" in output
+
+
+def test_the_sdk_reference_has_every_public_name_and_wallet_method() -> None:
+    page = (REFERENCE / "python-sdk.md").read_text("utf-8")
+    for suffix in ("", ".errors", ".outcomes", ".web3"):
+        module = import_module(f"tallystick{suffix}")
+        names = [n for n in module.__all__ if not isinstance(getattr(module, n), ModuleType)]
+        assert [name for name in names if f"| [`{name}`]" not in page] == []
+    methods = [
+        name
+        for name in dir(tallystick.Wallet)
+        if not name.startswith("_") and callable(getattr(tallystick.Wallet, name))
+    ]
+    assert [name for name in methods if not re.search(rf"`(Wallet\.)?{name}`", page)] == []
+
+
+def test_every_setting_has_a_description() -> None:
+    lines = (REFERENCE / "settings.md").read_text("utf-8").splitlines()
+    assert [line for line in lines if line.endswith("|  |")] == [], "add a docstring to the field"
+
+
+def test_docstring_sections_become_lists_and_examples_become_code() -> None:
+    docstring = (
+        "Pay <now>.\n\n    pay(1)\n\nArgs:\n    amount: In minor\n        units.\n    id: A key.\n\n"
+        "Returns:\n    The outcome.\n\nRaises:\n    Denied: The token has expired."
+    )
+    assert to_markdown(docstring).split("\n\n") == [
+        "Pay &lt;now>.",
+        "```python\npay(1)\n```",
+        "**Arguments**",
+        "- `amount`: In minor units.\n- `id`: A key.",
+        "**Returns**",
+        "The outcome.",
+        "**Raises**",
+        "- `Denied`: The token has expired.",
+    ]
+
+
+def test_a_bar_in_a_cell_does_not_start_a_column() -> None:
+    assert table(("Type", "Empty"), [("`int | None`", "")]).splitlines() == [
+        "| Type |",
+        "|---|",
+        "| <code>int &#124; None</code> |",
+    ]
+
+
+def test_wrapping_does_not_start_a_list() -> None:
+    assert wrap("x" * 96 + " f - 1").splitlines()[-1] == "1"
+    assert wrap("x" * 98 + " f - 1").splitlines()[-1] == "f - 1"
+
+
+@pytest.mark.campaign
+@needs_mkdocs
+def test_the_site_builds_and_loads_nothing_from_other_hosts(tmp_path: Path) -> None:
+    code, output = run("scripts/docs.py", "--out", tmp_path)
+    assert code == 0, output
+    assert "idempotency" in (tmp_path / "search/search_index.json").read_text("utf-8")
+    assert (tmp_path / "repository/GLOSSARY.html").is_file()
+    for page in tmp_path.rglob("*.html"):
+        html = page.read_text("utf-8")
+        assert not re.search(r'<(script|link|img)[^>]*(src|href)="(https?:)?//', html), page
+        assert ('class="mermaid"' in html) == ('mermaid.min.js"></script>' in html), page
+
+
+@pytest.mark.campaign
+@needs_mkdocs
+@pytest.mark.parametrize(
+    ("target", "builds"),
+    [
+        ("../OUTSIDE.md#terms", True),
+        ("../OUTSIDE.md#missing", False),
+        ("../MISSING.md", False),
+        ("#missing", False),
+    ],
+)
+def test_a_broken_link_or_anchor_fails_the_build(tmp_path: Path, target: str, builds: bool) -> None:
+    hook = "scripts/reference/site_hook.py"
+    for name, text in {
+        "mkdocs.yml": (ROOT / "mkdocs.yml").read_text("utf-8").partition("\nnav:")[0],
+        hook: (ROOT / hook).read_text("utf-8"),
+        "docs/README.md": f"# Start\n\n[link]({target})\n",
+        "OUTSIDE.md": "# Terms\n\n[back](docs/README.md#start)\n",
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text, "utf-8")
+    code, output = run("-m", "mkdocs", "build", cwd=tmp_path)
+    assert (code == 0) == builds, output
+    assert builds or "strict mode" in output
