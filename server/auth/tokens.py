@@ -13,7 +13,6 @@ are enforced by `server.http.access_control`, and keys are validated by `server.
 import math
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -24,6 +23,7 @@ from typing import Final, Protocol, TypeGuard
 from joserfc.errors import JoseError
 from joserfc.jws import JWSRegistry
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -220,8 +220,7 @@ class Tokens:
         self._issuers = issuers
         self._audience = audience
         self._now_ms = now_ms
-        self._cache_max = cache_max
-        self._good: OrderedDict[str, Principal] = OrderedDict()
+        self._good: BoundedCache[str, Principal] = BoundedCache(limit=cache_max)
 
     @property
     def remembered(self) -> int:
@@ -257,9 +256,7 @@ class Tokens:
         now_s = self._now_ms() / 1000
         known = self._good.get(token)
         if known is None:
-            known = self._good[token] = self._verified(token, now_s)
-            if len(self._good) > self._cache_max:
-                self._good.popitem(last=False)
+            known = self._good.put(token, self._verified(token, now_s))
         elif now_s >= known.expires_s:
             del self._good[token]
             raise _refused(_expired(now_s - known.expires_s))

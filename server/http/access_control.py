@@ -7,7 +7,6 @@ core.
 """
 
 import tomllib
-from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from copy import copy
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from types import MappingProxyType
 
 from aiohttp import web
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
@@ -124,7 +124,9 @@ class Gate:
         self._tokens = tokens
         self._certified = certified
         self._metrics_open = metrics_open_on_loopback
-        self._key_hashes: OrderedDict[bytes, bytes] = OrderedDict()
+        self._key_hashes: BoundedCache[bytes, bytes] = BoundedCache(
+            limit=bounds.CERTIFICATE_CACHE_MAX
+        )
         self._grant: Callable[[Principal], Principal] = lambda principal: principal
 
     def granting(self, grant: Callable[[Principal], Principal]) -> "Gate":
@@ -194,9 +196,7 @@ class Gate:
     def _key_hash(self, der: bytes) -> bytes:
         known = self._key_hashes.get(der)
         if known is None:
-            known = self._key_hashes[der] = spki_hash(der)
-            if len(self._key_hashes) > bounds.CERTIFICATE_CACHE_MAX:
-                self._key_hashes.popitem(last=False)
+            known = self._key_hashes.put(der, spki_hash(der))
         return known
 
 

@@ -7,7 +7,7 @@ tests need not sleep.
 """
 
 import asyncio
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -17,6 +17,7 @@ from limits import RateLimitItem, RateLimitItemPerSecond
 from limits.storage import MovingWindowSupport, Storage
 from limits.strategies import MovingWindowRateLimiter
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -73,8 +74,7 @@ class WindowStore(Storage, MovingWindowSupport):
         super().__init__()
         self._leases = leases
         self._now_s = now_s
-        self._keys_max = keys_max
-        self._windows: OrderedDict[str, _Window] = OrderedDict()
+        self._windows: BoundedCache[str, _Window] = BoundedCache(limit=keys_max)
 
     @property
     def base_exceptions(self) -> type[Exception]:
@@ -85,10 +85,7 @@ class WindowStore(Storage, MovingWindowSupport):
         `limit`. Otherwise return False.
         """
         now = self._now_s()
-        window = self._windows.setdefault(key, _Window())
-        self._windows.move_to_end(key)
-        if len(self._windows) > self._keys_max:
-            self._windows.popitem(last=False)
+        window = self._windows.use(key, _Window())
         window.forget_before(now - expiry)
         if window.total + amount > limit:
             return False

@@ -9,7 +9,6 @@ window is only an estimate.
 """
 
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Event, Thread
@@ -19,6 +18,7 @@ import structlog
 from limits.storage import RedisStorage
 from prometheus_client import CollectorRegistry, Gauge
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.server import bounds
 from tallystick.server.ratelimit.redis_address import RedisAddress, fault_words, redis_faults
 
@@ -71,16 +71,12 @@ class Leases:
     ) -> None:
         self._counter = counter
         self._now_s = now_s
-        self._keys_max = keys_max
-        self._slices: OrderedDict[str, _Slice] = OrderedDict()
+        self._slices: BoundedCache[str, _Slice] = BoundedCache(limit=keys_max)
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool:
         """Spend `amount` of a shared quota. Return False if it is exhausted."""
         now = self._now_s()
-        mine = self._slices.setdefault(key, _Slice())
-        self._slices.move_to_end(key)
-        if len(self._slices) > self._keys_max:
-            self._slices.popitem(last=False)
+        mine = self._slices.use(key, _Slice())
         if now >= mine.void_s and mine.left:
             mine.left, mine.size = 0, max(1, mine.size // 2)
         if mine.left >= amount:
