@@ -15,6 +15,7 @@ from typing import Literal, TypeAlias, TypeVar
 
 import msgspec
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import (
     DeadlineEvidence,
@@ -157,7 +158,7 @@ class Retrying:
         signed: Signed,
         wait: Wait,
         give_up_s: float | None = None,
-        now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+        now_ms: Callable[[], int] = unix_ms,
         sent_before: bool = False,
         height_before: int = 0,
         fresh: bool = False,

@@ -11,6 +11,7 @@ from msgspec import structs
 from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.message_proof import proof_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.transport.tls import spki_hash
@@ -22,7 +23,7 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank.composition import open_cards
-from tallystick.services.iso.interbank.descriptor_store import Cards, now_ms
+from tallystick.services.iso.interbank.descriptor_store import Cards
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     Card,
@@ -144,7 +145,7 @@ class Desk:
 
     def _new_card(self, bank: int, address: str, *, new_keys: bool) -> Card:
         """Return a new, unsigned gateway descriptor."""
-        files, at_ms = self.settings, now_ms()
+        files, at_ms = self.settings, unix_ms()
         if not address:
             if not files.card.exists():
                 sentence = (

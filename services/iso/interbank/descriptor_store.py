@@ -5,12 +5,12 @@ address must be approved by an operator (`tallystick iso trust`) before anything
 Otherwise any bank could make this gateway connect to an arbitrary host.
 """
 
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 
 from sqlalchemy import Connection, delete, insert, select
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -18,10 +18,6 @@ from tallystick.services.books.database import Database
 from tallystick.services.iso.interbank.gateway_descriptor import CARD, Card, check_card
 from tallystick.services.iso.interbank.root_keys import Roots
 from tallystick.services.iso.interbank.tables import HUB_CARDS
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class Cards:
@@ -32,7 +28,7 @@ class Cards:
         database: Database,
         digester: Digester,
         roots: Roots,
-        clock_ms: Callable[[], int] = now_ms,
+        clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
         self.digester = digester

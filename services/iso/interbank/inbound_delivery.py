@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 from sqlalchemy import Connection, select
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.status_writer import Writer, passed_on
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
@@ -22,7 +23,6 @@ from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.read_snapshot import Books, Look
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.app_header import header_from
-from tallystick.services.iso.interbank.descriptor_store import now_ms
 from tallystick.services.iso.interbank.envelope import Notice, Passed
 from tallystick.services.iso.interbank.store import Key, Row, State, row_of
 from tallystick.services.iso.interbank.tables import PASSED
@@ -75,7 +75,7 @@ class Arriving:
         folder: Received,
         by: Writer,
         dispute: Dispute,
-        clock_ms: Callable[[], int] = now_ms,
+        clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         """Set up delivery. `by` identifies this bank in the headers of delivered messages."""
         self._books = books

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import structs
 from sqlalchemy import Connection
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.digest import ZERO
@@ -23,7 +24,7 @@ from tallystick.server.http.error_responses import problem
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank import bounds, store
 from tallystick.services.iso.interbank.account_check import Directory, others
-from tallystick.services.iso.interbank.descriptor_store import Cards, now_ms
+from tallystick.services.iso.interbank.descriptor_store import Cards
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     ENVELOPE,
@@ -71,7 +72,7 @@ class Taking:
         books: Books,
         vault: Vault,
         directory: Directory,
-        clock_ms: Callable[[], int] = now_ms,
+        clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._own = own
         self._cards = cards
