@@ -1,4 +1,6 @@
-"""Who votes next: every refusal by its reason, bounds at and over, and ids and keys that never come back."""
+"""Tests for validator set changes: each rejection reason, the limits, and that ids and keys are
+never reused.
+"""
 
 from functools import cache
 
@@ -40,7 +42,9 @@ def vote_key_of(name: object) -> bytes:
 
 
 def five(count: int = 5, spares: tuple[SpareEntry, ...] | None = None) -> Genesis:
-    """Members 0 … count-1, in turn of bank a and bank b; spare 100+n is for bank a, 200+n for bank b."""
+    """Return a genesis document whose validators 0 to count-1 alternate between banks a and b.
+    Spare ids 100+n belong to bank a, and 200+n to bank b.
+    """
     usual = tuple(
         SpareEntry(NodeId(base + number), bank)
         for base, bank in ((100, BANK_A), (200, BANK_B))
@@ -104,7 +108,9 @@ def ids(ledger: Ledger) -> list[int]:
 
 
 def refusal(ledger: Ledger, wish: ChangeMembers | ActivateSpare) -> RejectReason | None:
-    """The reason of its receipt; a refused change writes nothing about members."""
+    """Execute the change and return its rejection reason, or None. Assert that only an accepted
+    change modifies the membership record.
+    """
     before = ledger.records[MEMBERS_KEY]
     (outcome,) = ledger.play(wish)
     assert (outcome.reason == 0) == (ledger.records[MEMBERS_KEY] != before)
@@ -168,7 +174,8 @@ def test_an_unknown_member_or_spare_is_refused() -> None:
     assert refusal(ledger, change(ledger, (1, 77))) is RejectReason.UNKNOWN_MEMBER
     assert refusal(ledger, activation(ledger, 77, 100)) is RejectReason.UNKNOWN_MEMBER
     assert refusal(ledger, activation(ledger, 0, 77)) is RejectReason.UNKNOWN_SPARE
-    assert refusal(ledger, activation(ledger, 0, 200)) is RejectReason.UNKNOWN_SPARE  # bank b's
+    # belongs to bank b
+    assert refusal(ledger, activation(ledger, 0, 200)) is RejectReason.UNKNOWN_SPARE
     joins = (member(7, ParticipantId(99)),)
     assert refusal(ledger, change(ledger, (), joins)) is RejectReason.UNKNOWN_PARTICIPANT
     spare = (SpareEntry(NodeId(300), ParticipantId(99)),)
@@ -178,7 +185,7 @@ def test_an_unknown_member_or_spare_is_refused() -> None:
 def test_no_id_is_used_twice() -> None:
     ledger = Ledger(five())
     assert refusal(ledger, activation(ledger, 0, 100)) is None
-    for used in (0, 1, 101):  # retired, a member, approved as a spare
+    for used in (0, 1, 101):  # retired, active, approved as a spare
         again = change(ledger, (), (member(used, key="fresh"),))
         assert refusal(ledger, again) is RejectReason.MEMBER_ID_USED
         approved = change(ledger, (), (), (SpareEntry(NodeId(used), BANK_A),))
@@ -190,7 +197,7 @@ def test_no_key_is_used_twice() -> None:
     ledger = Ledger(five())
     assert refusal(ledger, activation(ledger, 0, 100, key=0)) is RejectReason.MEMBER_KEY_USED
     assert refusal(ledger, activation(ledger, 0, 100)) is None
-    for used in (0, 1):  # retired, a member's
+    for used in (0, 1):  # retired, active
         new = member(9, key="fresh")
         for twin in (
             replace(new, vote_key=member(used).vote_key),
@@ -212,7 +219,7 @@ def test_a_vote_key_that_is_none_is_found_once_authority_is_shown() -> None:
 
 
 def keyed(count: int = 5) -> Genesis:
-    """The same with checkpoint keys."""
+    """Return the genesis document of `five` with checkpoint keys added."""
     return replace(five(count), checkpoint_keys=tuple(map(checkpoint_key, range(count))))
 
 
@@ -240,8 +247,10 @@ def test_a_checkpoint_key_that_is_missing_unproven_or_anothers_is_refused() -> N
         (),
         (replace(good, possession=other.possession),),
         (replace(good, key=bytes(48)),),
-        (replace(checkpoint_key(1), member=good.member),),  # with its proof, which anybody can copy
-        (replace(checkpoint_key(0), member=good.member),),  # the key of the member that it replaces
+        # another validator's key with its public proof of possession
+        (replace(checkpoint_key(1), member=good.member),),
+        # the key of the validator being replaced
+        (replace(checkpoint_key(0), member=good.member),),
     )
     for keys in spoilt:
         wish = replace(activation(ledger, 0, 100), checkpoint_keys=keys)
@@ -252,7 +261,9 @@ def test_a_checkpoint_key_that_is_missing_unproven_or_anothers_is_refused() -> N
 
 
 def test_a_proof_of_possession_is_looked_at_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It costs 3 ms: nobody buys that with 8 kB, and no other fault with it."""
+    """Verifying the proof takes 3 ms, so it runs last. An unauthorized or otherwise invalid 8 kB
+    transaction must not trigger it.
+    """
     looked: list[bytes] = []
 
     def refuse(key: bytes, _: bytes) -> bool:

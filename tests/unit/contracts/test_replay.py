@@ -1,4 +1,6 @@
-"""Old blocks replay to the same bytes: today, in another process, under another hash seed, in every later release."""
+"""Tests that old blocks replay to identical bytes in this process, in another process with a
+different hash seed, and in every later release.
+"""
 
 import json
 import os
@@ -16,7 +18,9 @@ GOLDEN = Path(__file__).with_name("golden_v1.json")
 
 
 def in_another_process(hash_seed: str) -> object:
-    """The same history, with the order of every dict in its text."""
+    """Replay the golden history in a subprocess with the given hash seed, preserving dict order in
+    the output.
+    """
     done = subprocess.run(
         [sys.executable, "-m", "tests.unit.contracts.golden"],
         cwd=ROOT,
@@ -44,6 +48,7 @@ def test_the_golden_history_shows_every_reason_that_this_release_gives() -> None
     missing = {reason.code for number, reason in BY_NUMBER.items() if reason.on_ledger} - {
         BY_NUMBER[number].code for number in shown if number
     }
-    # Two need an account of another kind, the rest changes of members, of what people decide, or payments that wait; their own tests have them.
+    # Two reasons require a different kind of account. The rest concern validator changes,
+    # governance and held payments, which have their own tests.
     of_members = {each.code for each in RejectReason if each.number >= 130}
     assert missing == {RejectReason.NOT_PERMITTED.code, RejectReason.MISSING_RULE.code} | of_members

@@ -1,4 +1,6 @@
-"""An id is free again only when nothing else that was signed under it can be ordered; and nobody can tell who has forgotten it."""
+"""Tests that an idempotency key becomes reusable only after every transaction signed with it has
+expired, and that pruning used keys does not affect execution.
+"""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -41,7 +43,9 @@ def test_an_id_stays_taken_to_the_millisecond_and_is_free_after_it() -> None:
 
 
 def test_a_digest_is_past_its_deadline_long_before_its_id_is_free() -> None:
-    """So the row that says that it was ordered may go with the reservation: it can never be ordered again."""
+    """The row that marks a digest as ordered can be pruned with the reservation, because the
+    transaction can never be ordered again.
+    """
     place = short_town()
     ledger, began_ms = place.ledger, place.ledger.time_ms
     latest = ledger.pays(place.alice, place.bob, 1, "alice", until_ms=began_ms + 30_000)
@@ -53,10 +57,10 @@ def test_a_digest_is_past_its_deadline_long_before_its_id_is_free() -> None:
 
 PLAYS = st.lists(
     st.tuples(
-        st.integers(0, 2),  # which id
-        st.integers(0, 30_000),  # its deadline after the block's time
+        st.integers(0, 2),  # idempotency key
+        st.integers(0, 30_000),  # deadline, relative to the block time
         st.one_of(st.integers(0, 3_000), st.integers(RESERVED_MS - 2, RESERVED_MS + 2)),
-        st.booleans(),  # whether the other ledger forgets now what it may
+        st.booleans(),  # whether the second ledger prunes at this point
     ),
     min_size=2,
     max_size=25,
@@ -104,6 +108,6 @@ def test_whoever_has_forgotten_free_ids_decides_like_everybody_else(
 
 
 def forget(ledger: Ledger) -> None:
-    """What pruning may do at this moment."""
+    """Remove the ids that may be pruned at the ledger's current time."""
     since_ms = reserved_since_ms(ledger.time_ms, SHORT)
     ledger.ids = {key: row for key, row in ledger.ids.items() if row[0] >= since_ms}

@@ -1,4 +1,6 @@
-"""Every place that an AML rule must reach: a new number in `RULES_KNOWN` fails here until each of them knows it."""
+"""Checks that each AML rule is supported everywhere. A new entry in `RULES_KNOWN` fails these tests
+until every component handles it.
+"""
 
 from pathlib import Path
 
@@ -15,7 +17,7 @@ RULE = pytest.mark.parametrize("rule", RULES_KNOWN)
 
 
 def limits_of(rule: int) -> Limits:
-    """What is in force where this rule alone is set."""
+    """Return the active limits when only `rule` is configured."""
     record = FIRST_LIMITS.encode(GenesisLimits(1, (GenesisLimit(rule, 1, 0, "USD", 0, 5),)))
     return active_rules(record, 1)["USD", 0]
 

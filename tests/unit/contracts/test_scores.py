@@ -1,4 +1,6 @@
-"""What a fraud score may do to a payment (rule R28), and which statements count for nothing."""
+"""Tests for the effect of fraud scores on payments (rule R28), and for attestations that must be
+ignored.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -44,7 +46,9 @@ WAITS, PASSES = Status.HELD, Status.SETTLED
 
 
 class Scoring:
-    """A town at level 3 with an approved service. Alice may send 500 at once."""
+    """A test ledger at protocol level 3 with an approved fraud service. Alice's limit per payment
+    is 500.
+    """
 
     def __init__(self, rule: ScoreRule = STRICT, people_decide: int | None = 50_000) -> None:
         self.town = town()
@@ -88,7 +92,7 @@ class Scoring:
         return self.ledger.says(Attest, self.accounts[by], by, **(said | other))
 
     def judged(self, payment: Payment, points: int | None = None) -> tuple[int, int, int]:
-        """Order the payment. Return its status, and what R28 said and saw."""
+        """Order the payment and return its status with R28's result and observed value."""
         if points is not None:
             self.ledger.play(self.says(payment, points))
         (shown,) = execute_block(self.ledger, self.ledger.block(payment)).findings
@@ -158,7 +162,9 @@ def test_the_rule_is_switched_off_and_takes_no_number_without_a_meaning() -> Non
 
 
 def test_a_statement_counts_for_no_other_payment() -> None:
-    """Not for the same payee and amount again, and not for a larger payment under the same id."""
+    """An attestation applies neither to a second payment with the same payee and amount nor to a
+    larger payment with the same id.
+    """
     at = Scoring()
     small = at.payment()
     at.ledger.play(at.says(small, 0))
@@ -215,7 +221,7 @@ def test_a_statement_after_its_payment_changes_nothing() -> None:
 
 
 def test_after_a_long_outage_an_old_statement_does_not_take_a_new_one_with_it() -> None:
-    """The id is free again before the window of the old one is closed."""
+    """The id becomes reusable before the old attestation's window is closed."""
     at = Scoring()
     payment = at.payment()
     at.ledger.play(at.says(payment, 0))

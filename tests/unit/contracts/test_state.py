@@ -1,4 +1,6 @@
-"""Records, their one encoding, the first state, and the invariants that halt us."""
+"""Tests for state records, their canonical encoding, the genesis state and the invariants that halt
+a node.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -153,7 +155,7 @@ def test_a_block_time_that_ran_back_would_count_into_the_latest_hour() -> None:
     assert window.sent_minor(39) == 6
 
 
-# -- the first state --
+# -- genesis state --
 
 
 def test_the_first_state_has_root_accounts_assets_and_rules() -> None:

@@ -1,4 +1,6 @@
-"""One block, transaction by transaction: every reason, in its order, and nothing that is consumed twice."""
+"""Tests for block execution: each rejection reason, their precedence, and that no transaction is
+consumed twice.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -158,7 +160,9 @@ def test_the_same_digest_under_two_keys_may_not_share_a_block(place: Town) -> No
 
 
 def test_a_foreign_key_first_does_not_burn_the_digest_or_the_id(place: Town) -> None:
-    """A hostile member signs Alice's message with a key of his own and orders that body first."""
+    """A malicious validator signs Alice's message with its own key and orders that transaction
+    first.
+    """
     ledger = place.ledger
     payment = ledger.pays(place.alice, place.bob, 7, "alice")
     forged = replace(payment, witnesses=signed_by("mallory"))
@@ -229,7 +233,7 @@ def test_the_window_of_the_deadline_commits_to_what_was_consumed(place: Town) ->
     assert grown == OpenWindow(3, 2, Tag(b"tallystick/window").hash(running + piece))
 
 
-# -- who may do what --
+# -- authorization --
 
 
 def test_exactly_the_threshold_of_keys_signs() -> None:
@@ -320,7 +324,7 @@ def test_supply_reaches_its_cap_and_not_one_more() -> None:
     assert exact.findings == ()
 
 
-# -- what a block may be --
+# -- block validity --
 
 
 @pytest.mark.parametrize(
@@ -376,7 +380,9 @@ def test_work_counts_signatures_and_new_keys(place: Town) -> None:
 
 
 def test_work_counts_what_a_member_that_joins_costs() -> None:
-    """Of several checkpoint keys one, or whoever is no governor could fill a block with two transactions."""
+    """Only one checkpoint key is counted. Otherwise an account other than the governor could fill a
+    block with two transactions.
+    """
     change, spare = replace(change_members(), witnesses=()), replace(activate_spare(), witnesses=())
     assert work_of(spare) == 4 + 32 + 750
     assert work_of(change) == 4 + 2 * 32 + 750
@@ -407,7 +413,7 @@ def test_only_what_changed_is_written(place: Town) -> None:
 
 
 def test_a_hundred_hostile_transfers_get_a_hundred_outcomes(place: Town) -> None:
-    """Total: whatever fits the types gets an outcome."""
+    """Execution is a total function: every well-typed transaction gets an outcome."""
     ledger = place.ledger
     extremes = [1, 2**63 - 1]
     names = [place.alice, place.bob, bytes(20), b"\xff" * 20, ledger.root(BANK_A)]

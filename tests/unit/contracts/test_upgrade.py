@@ -1,4 +1,6 @@
-"""The level is raised by the governor, with enough members that are ready, alone in its block; or its block is not valid."""
+"""Tests for protocol upgrades. A block with an upgrade is valid only if the governor signed it,
+enough validators are ready, and it contains no other transaction.
+"""
 
 from typing import Any
 
@@ -20,20 +22,22 @@ MEANING = level_digest(LEVELS[2])
 
 
 def ready(play: Play, *members: int, until_ms: int | None = None, level: int = 2, meaning: bytes = MEANING) -> tuple[Ready, ...]:  # fmt: skip
-    """Members' word, by the keys that they have in genesis."""
+    """Return readiness statements for `members`, signed with their genesis vote keys."""
     until = play.time_ms + 600_000 if until_ms is None else until_ms
     said = ready_message(play.ledger.chain, 0, level, meaning, until)
     return tuple(Ready(NodeId(each), until, vote_key(0x10 + each).sign(said)) for each in members)
 
 
 def raises(play: Play, *secrets: int, bank: ParticipantId = GOVERNOR, **own: Any) -> bytes:
-    """A raise to level 2 by the governor, for which all four members are ready, unless `own` says otherwise."""
+    """Build the governor's upgrade to protocol level 2 with all four validators ready. `own`
+    overrides fields.
+    """
     fields = {"level": 2, "meaning": MEANING, "ready": ready(play, 0, 1, 2, 3)} | own
     return play.say(RaiseLevel, play.root(bank), secrets or (1,), **fields)
 
 
 def fault(play: Play, *raws: bytes, after_ms: int = 1_000) -> RejectReason | None:
-    """Why a block of these is not valid."""
+    """Return the reason why a block with these transactions is invalid, or None."""
     ledger = play.ledger
     time_ms, bodies = play.time_ms + after_ms, [ledger.body(raw) for raw in raws]
     parameters = ledger.genesis.parameters

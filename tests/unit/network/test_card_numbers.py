@@ -1,4 +1,6 @@
-"""Numbers of payment cards are found however they are written, and ordinary references are left alone."""
+"""Tests that payment card numbers are detected in any format, and that ordinary references are not
+flagged.
+"""
 
 import random
 import uuid
@@ -17,7 +19,7 @@ CARDS = (
     "4111111111111111", "4111 1111 1111 1111", "5555-5555-5555-4444", "2223003122003222", "3782 822463 10005", "3056 930902 5904",
     "6011111111111117", "3530111333300000", "6205500000000000004", "6759649826438453", "2200000000000004",
 )  # fmt: skip
-"""What payment providers publish for tests, of each issuer."""
+"""Test card numbers that payment providers publish, for each issuer."""
 
 SURROUNDED = (
     "{}", "card {} please", "card:{}.", "{}, 12/28", "2026 {} 123", "<b>{}</b>", "DE89 3704 0044 0532 0130 00 {}",
@@ -44,8 +46,8 @@ def test_a_card_number_is_found_in_other_scripts_and_with_marks_that_nobody_sees
 @pytest.mark.parametrize(
     "text",
     [
-        "4111111111111112",  # its Luhn digit is wrong
-        "Invoice 2026122400000016",  # no card begins so
+        "4111111111111112",  # wrong Luhn check digit
+        "Invoice 2026122400000016",  # not a card number prefix
         "INV4111111111111111",
         "41111111111111110000000000",
         "4006381333931",  # a GTIN
@@ -59,7 +61,9 @@ def test_other_numbers_are_left_alone(text: str) -> None:
 
 
 def test_generated_ids_hashes_and_accounts_are_never_taken_for_cards() -> None:
-    """Each has thousands of chances to look like one: digits of UETRs and hashes meet, and every tenth Luhn digit is right."""
+    """False positives are likely here: UETRs and hashes contain long runs of digits, and one in ten
+    passes the Luhn check.
+    """
     rng = random.Random(31)
     for _ in range(3_000):
         uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))

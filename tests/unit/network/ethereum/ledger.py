@@ -1,4 +1,6 @@
-"""A small ledger in memory behind the port `Reads`, for tests of the translation alone."""
+"""A small in-memory implementation of `Reads`, for testing the Ethereum translation layer in
+isolation.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,7 +13,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 @dataclass
 class Shelf:
-    """Implements `Reads`. One payment a block, or none."""
+    """An in-memory `Reads` implementation with at most one payment per block."""
 
     payments: dict[int, EthereumPayment] = field(default_factory=dict)
     holders: list[Holder] = field(default_factory=list)
@@ -22,7 +24,7 @@ class Shelf:
     def pay(
         self, payer: bytes, payee: bytes, amount_minor: int = 1, asset: str = "USD"
     ) -> EthereumPayment:
-        """The next block, with one payment."""
+        """Append a block that contains one payment."""
         self.height += 1
         made = EthereumPayment(
             digest=self.height.to_bytes(32, "little"),

@@ -1,4 +1,6 @@
-"""An address means one account, or the error says why it means none."""
+"""Tests that an Ethereum address resolves to exactly one account or fails with an error that
+explains why.
+"""
 
 import pytest
 
@@ -8,16 +10,16 @@ from tests.unit.network.ethereum.ledger import Shelf
 
 KEY, OTHER_KEY, STRANGER = b"\x01" * 20, b"\x02" * 20, b"\x09" * 20
 FIRST = Holder(b"\xa1" * 20, KEY)
-"""Opened first with this key, so its address is the key's."""
+"""The first account opened with `KEY`, so it has that key's address."""
 SECOND = Holder(b"\xa2" * 20, b"\xa2" * 20)
-"""Opened with the same key later: its address is its own id."""
+"""A later account with the same key, so its address is its account id."""
 
 
 def test_an_accounts_own_address_comes_before_what_its_key_can_spend() -> None:
     shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
     assert payee_at(shelf, KEY) == FIRST
     assert payee_at(shelf, SECOND.address) == SECOND
-    assert payee_at(shelf, FIRST.account) == FIRST  # an account's id is as good
+    assert payee_at(shelf, FIRST.account) == FIRST  # the account id also works
 
 
 def test_a_new_keys_address_finds_the_one_account_that_it_spends_from() -> None:
@@ -39,13 +41,15 @@ def test_a_key_of_several_accounts_pays_from_the_one_whose_address_it_is() -> No
 
 
 def test_an_address_whose_key_has_moved_on_is_not_paid_by_guess() -> None:
-    """Somebody could open an account for another's key, and then give it keys of his own."""
+    """An attacker could open an account with the victim's key and then replace that key with their
+    own.
+    """
     shelf = Shelf(holders=[FIRST, SECOND], keys={KEY: [SECOND], OTHER_KEY: [FIRST]})
     with pytest.raises(RpcError, match="matches 2 accounts"):
         payee_at(shelf, KEY)
     assert payee_at(shelf, FIRST.account) == FIRST
     moved = Shelf(holders=[FIRST], keys={OTHER_KEY: [FIRST]})
-    assert payee_at(moved, KEY) == FIRST  # new keys alone change no address
+    assert payee_at(moved, KEY) == FIRST  # replacing the keys does not change the address
 
 
 def test_nobody_is_paid_at_an_unknown_address() -> None:

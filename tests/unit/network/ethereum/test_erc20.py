@@ -1,4 +1,6 @@
-"""Our bytes are those of Ethereum's own tools: eth-abi packs the same, eth-utils writes the same addresses."""
+"""Tests that the ERC-20 encoding matches eth-abi and that addresses are formatted as in
+eth-utils.
+"""
 
 import pytest
 from eth_abi import decode, encode

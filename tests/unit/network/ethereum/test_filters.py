@@ -1,4 +1,6 @@
-"""Filters tell everything once, and lose nothing when the process that told them is another one."""
+"""Tests that Ethereum filters report each event once and lose none when a different process serves
+the next poll.
+"""
 
 from itertools import count
 from typing import Any
@@ -17,7 +19,7 @@ ASSETS = Assets(town_genesis())
 
 
 class Door:
-    """One process that answers."""
+    """One server process that handles filter requests."""
 
     marks = count()
 
@@ -47,7 +49,7 @@ def test_a_filter_tells_each_new_log_once() -> None:
     shelf.pay(CAROL, BOB)
     assert door.heights(mine) == [2, 4]
     assert door.heights(mine) == []
-    again = door.ask("eth_getFilterLogs", mine)  # all since it was made
+    again = door.ask("eth_getFilterLogs", mine)  # all logs since the filter was created
     assert [int(each["blockNumber"], 16) for each in again] == [2, 4]
 
 

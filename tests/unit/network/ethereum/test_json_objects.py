@@ -1,4 +1,6 @@
-"""Blocks, transactions and receipts have the form that the strictest clients ask for."""
+"""Tests that the JSON for blocks, transactions and receipts satisfies the strictest Ethereum
+clients.
+"""
 
 import re
 from typing import Any
@@ -16,14 +18,14 @@ from tests.unit.network.ethereum.ledger import Shelf
 
 ASSETS = Assets(town_genesis())
 EMPTY_ROOT = "0x" + keccak(b"\x80").hex()
-"""Of a Merkle-Patricia tree without leaves: the hash of an empty string in RLP."""
+"""The root of an empty Merkle-Patricia trie: the hash of the RLP-encoded empty string."""
 QUANTITY = re.compile("0x(0|[1-9a-f][0-9a-f]*)")
 NUMBERS = {
     "blockNumber", "timestamp", "blockTimestamp", "transactionIndex", "logIndex", "number", "size", "difficulty", "totalDifficulty",
     "baseFeePerGas", "gasLimit", "gasUsed", "cumulativeGasUsed", "effectiveGasPrice", "gas", "gasPrice", "value", "chainId", "type", "status",
     "v", "r", "s",
 }  # fmt: skip
-"""What go-ethereum reads as a number, but for a block's nonce, which is 8 bytes."""
+"""Fields that go-ethereum parses as numbers. A block's nonce is the exception: it is 8 bytes."""
 
 
 def test_a_blocks_roots_say_whether_it_has_transactions() -> None:

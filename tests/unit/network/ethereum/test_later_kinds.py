@@ -1,4 +1,6 @@
-"""A web3 provider continues past a transaction whose kind came with a later release."""
+"""Tests that the web3 provider continues past a transaction type that was added in a later
+release.
+"""
 
 from types import SimpleNamespace
 from typing import Any
@@ -33,7 +35,9 @@ def log_at(place: tuple[int, int]) -> Any:
 
 
 def reads(response: object) -> ProvenReads:
-    """Return reads whose books service gives this response, and proves both positions."""
+    """Return a `ProvenReads` whose fake books service returns `response` and has receipts for both
+    positions.
+    """
     exponents = {each.code: each.exponent for each in MAKE.network.genesis.assets}
     receipts = {LATER_PLACE: of_later_kind(MAKE), KNOWN_PLACE: KNOWN}
 

@@ -1,11 +1,13 @@
-"""One message of each kind that is taken, with names and numbers of our own."""
+"""A sample of each supported ISO 20022 message type, with made-up names and numbers."""
 
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
 
 UETR = "3f2c8a14-7d5b-4c1e-9a60-5b8e2f7c9d01"
 IBAN = "DE89370400440532013000"
 DAY = "2020-12-24"
-"""On which payments are due: long ago, so that a hub takes them whatever its clock says."""
+"""The due date of the sample payments. It is far in the past, so a gateway accepts them regardless
+of its clock.
+"""
 
 
 def agent(tag: str, bic: str) -> str:
@@ -76,7 +78,9 @@ BODIES["pain.001.001.03"] = (
     BODIES["pain.001.001.09"].replace("BICFI>", "BIC>").replace(f"<Dt>{DAY}</Dt>", DAY)
 )
 WITHOUT_SCHEMA = ("pacs.004.001.10", "pain.001.001.03")
-"""The shared vectors have no schema for these. pyiso20022's classes are generated from them."""
+"""Message types that have no schema in the shared vectors. The classes in pyiso20022 are generated
+from their schemas.
+"""
 
 HEADER = (
     f'<AppHdr xmlns="{NAMESPACE}head.001.001.02"><Fr>{agent("FIId", "BANKDEFF")}</Fr><To>{agent("FIId", "BANKFRPP")}</To>'
@@ -85,21 +89,21 @@ HEADER = (
 
 
 def document(name: str = "pacs.008.001.08") -> str:
-    """A bare message."""
+    """Return a sample message without a header."""
     return f'<Document xmlns="{NAMESPACE}{name}">{BODIES[name]}</Document>'
 
 
 def with_header(name: str = "pacs.008.001.08") -> str:
-    """A message in an envelope."""
+    """Return a sample message with its header, in an envelope."""
     return f"<Envelope>{HEADER.replace('NAME', name)}{document(name)}</Envelope>"
 
 
 def one(text: str | bytes) -> Message:
-    """The only message of a file."""
+    """Parse a file that contains exactly one message and return that message."""
     [message] = read([text.encode() if isinstance(text, str) else text])
     return message
 
 
 def told(text: str | bytes) -> list[str]:
-    """What is wrong with the only message of a file."""
+    """Return the validation errors of the file's only message."""
     return [str(fault) for fault in one(text).faults]

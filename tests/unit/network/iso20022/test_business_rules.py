@@ -1,4 +1,6 @@
-"""What schemas cannot say: each fault is one sentence with the element, its value and the rule."""
+"""Tests for ISO 20022 business rules that schemas cannot express. Each error names the element, its
+value and the rule.
+"""
 
 import re
 
@@ -123,8 +125,8 @@ def test_so_many_faults_are_listed_and_the_others_counted() -> None:
         ("pay 5555-5555-5555-4444 please", True),
         ("3782 822463 10005", True),
         ("6011111111111117", True),
-        ("4111111111111112", False),  # Luhn
-        ("Invoice 2026122400000016", False),  # no card begins so
+        ("4111111111111112", False),  # wrong Luhn check digit
+        ("Invoice 2026122400000016", False),  # not a card number prefix
         ("DE89370400440532013000", False),
         ("41111111111111110000000000", False),
     ],

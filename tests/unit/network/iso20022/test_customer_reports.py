@@ -1,4 +1,6 @@
-"""What customers' software reads: pain.002, reason texts, and the details of an entry."""
+"""Tests for the reports that customers' software reads: pain.002, reason texts and entry
+details.
+"""
 
 from datetime import UTC, datetime
 from importlib import import_module
@@ -27,7 +29,9 @@ CREDIT_NOTE = (
 
 
 def parsed(name: str, content: bytes):
-    """Parse with classes generated from the schema, which must write the same elements back."""
+    """Parse `content` with schema-generated classes and check that they serialize the same
+    elements.
+    """
     module = name.replace(".", "_")
     kind = import_module(f"pyiso20022.pain.{module}.{module}").Document
     found = XmlParser().from_bytes(content, kind)

@@ -1,4 +1,6 @@
-"""Files as banks' programs, Windows and archives save them are read like the clean one, or the cause is named."""
+"""Tests that files saved by banking software, Windows tools and archives either parse like the
+clean file or fail with a specific error.
+"""
 
 import pytest
 
@@ -15,7 +17,7 @@ def declared(encoding: str, text: str = "") -> str:
 
 
 def refusal(content: str | bytes) -> str:
-    """Why nothing of a file is taken."""
+    """Return the error message with which the whole file is refused."""
     with pytest.raises(Unreadable) as caught:
         read([content.encode() if isinstance(content, str) else content])
     return caught.value.sentence
@@ -32,7 +34,7 @@ def in_small_pieces(content: bytes) -> tuple[Message, ...]:
         document().encode("utf-16"),
         declared("UTF-8").encode("utf-16"),  # Notepad keeps the declaration
         declared("UTF-16").encode("utf-16-be"),
-        declared("UTF-16").encode(),  # a program has converted the text only
+        declared("UTF-16").encode(),  # re-encoded without updating the declaration
         declared("ISO-8859-1").encode("latin-1"),
         declared("windows-1252").encode("cp1252"),
         declared("ISO-8859-1").encode("utf-8-sig"),
@@ -108,7 +110,7 @@ def test_a_file_that_was_cut_short_is_refused_whole_wherever_it_ends() -> None:
     first = len(with_header().encode())
     for end in range(1, len(whole), 11):
         if end in (first, first + 1):
-            continue  # nothing tells these from a file of one message
+            continue  # indistinguishable from a file with one message
         with pytest.raises(Unreadable):
             read([whole[:end]])
     assert len(read([whole])) == 2

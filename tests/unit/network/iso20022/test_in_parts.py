@@ -1,4 +1,6 @@
-"""A file that is read in parts says the same as one that is read whole, and its orders can stand alone."""
+"""Tests that streaming a file gives the same result as parsing it whole, and that each payment
+order is self-contained.
+"""
 
 import gc
 import weakref
@@ -19,7 +21,7 @@ def in_pieces(text: str, size: int = 50_000) -> Iterator[bytes]:
 
 
 def orders(count: int) -> str:
-    """A pain.001 with so many orders in two batches."""
+    """Return a pain.001 with two batches of `count` payment orders each."""
     text = document("pain.001.001.09").replace(ORDER, "")
     text = text.replace("<NbOfTxs>2</NbOfTxs>", f"<NbOfTxs>{2 * count}</NbOfTxs>")
     text = text.replace("<CtrlSum>41</CtrlSum>", f"<CtrlSum>{41 * count}</CtrlSum>")
@@ -82,7 +84,7 @@ def test_a_file_that_was_cut_short_ends_with_an_error_after_its_first_orders(
 
 
 def test_orders_are_given_while_the_file_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many there are, only those of one piece are in memory."""
+    """Only the orders of one chunk are in memory at a time, regardless of the file size."""
     monkeypatch.setattr(xml_parser, "PIECE_BYTES", 2_000)
     read_bytes = 0
 
@@ -100,7 +102,7 @@ def test_orders_are_given_while_the_file_is_read(monkeypatch: pytest.MonkeyPatch
 
 
 def test_no_parser_waits_for_the_garbage_collector(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A hub reads each message that it is handed by itself, and collects seldom."""
+    """A gateway parses each message separately and rarely runs the garbage collector."""
     made = weakref.WeakSet()
 
     class Watched(xml_parser._Document):

@@ -1,4 +1,6 @@
-"""Our structure is that of the published schemas, element by element, and so are our verdicts on the published samples."""
+"""Tests that the message definitions match the published schemas element by element, and that the
+published samples get the expected results.
+"""
 
 import json
 from dataclasses import fields
@@ -20,7 +22,7 @@ from tests.unit.network.iso20022.samples import BODIES, WITHOUT_SCHEMA, with_hea
 
 XS = "{http://www.w3.org/2001/XMLSchema}"
 
-# No white space around dates: the standard drops it, and libxml2 does not.
+# No probe has whitespace around a date, because the standard strips it and libxml2 does not.
 PROBES = [
     "", " ", "a", "é", "/", "AB", "EUR", "eur", "DE", "ABCD", "abcd", "A1b2", "12", "123", "1234", "00012", "-5", "+5", "5.", ".5", "1E3",
     "1_000", "NaN", "٣", "0", "-0", "1.12345", "1.123450", "1.123456", "12345678901", "0.12345678901", "123456789012345678",
@@ -41,7 +43,7 @@ def published(shared_vectors: Path) -> Path:
 
 
 class Schema:
-    """A published schema, with a judge for each of its simple types."""
+    """A published XML schema with a validator for each of its simple types."""
 
     def __init__(self, path: Path) -> None:
         root = etree.parse(path).getroot()
@@ -50,7 +52,7 @@ class Schema:
 
     @cache  # noqa: B019  # a handful of schemas, for one test
     def allowed(self, name: str) -> list[bool]:
-        """What a simple type says of each probe."""
+        """Return whether the simple type `name` accepts each probe value."""
         text = etree.tostring(self.types[name]).decode()
         namespace = f'xmlns:xs="{XS[1:-1]}"'
         schema = etree.XMLSchema(
@@ -67,7 +69,7 @@ class Schema:
 
 
 def longer(simple_type: Any) -> list[str]:
-    """Texts at a type's greatest length and over it, and its codes."""
+    """Return strings at and just above the type's maximum length, plus its enumerated codes."""
     lengths = [int(each.get("value")) for each in simple_type.iter(f"{XS}maxLength")]
     codes = [each.get("value") for each in simple_type.iter(f"{XS}enumeration")]
     return [*("x" * (length + more) for length in lengths for more in (0, 1)), *codes]
@@ -76,7 +78,7 @@ def longer(simple_type: Any) -> list[str]:
 def compare(
     schema: Schema, type_name: str, ours: Group | Format, path: str, seen: set[tuple[str, int]]
 ) -> None:
-    """Walk through a type and our version of it together."""
+    """Recursively compare a published type with this project's definition of it."""
     if (type_name, id(ours)) in seen:
         return
     seen.add((type_name, id(ours)))
@@ -163,7 +165,8 @@ def test_each_published_sample_gets_its_published_verdict(published: Path) -> No
         structural = [str(fault) for fault in message.faults if fault.structural]
         assert (structural == []) is verdict["xsd_valid"], (path, structural)
         broken = verdict["upstream_intent"].startswith("breaks usage rule")
-        if broken and not path.endswith("R8_existing.xml"):  # which names no rule that it breaks
+        # this sample does not name the rule that it breaks
+        if broken and not path.endswith("R8_existing.xml"):
             assert message.faults, path
         judged += 1
     assert judged == 65
@@ -178,7 +181,7 @@ def schemas(published: Path) -> Schemas:
 
 @pytest.mark.parametrize("name", BODIES)
 def test_the_schemas_take_our_own_samples(schemas: Schemas, name: str) -> None:
-    """For pacs.028, camt.056 and camt.060 there are no published ones."""
+    """There are no published samples for pacs.028, camt.056 and camt.060."""
     [message] = read([with_header(name).encode()], schemas)
     assert message.faults == ()
 

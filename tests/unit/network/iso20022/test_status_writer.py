@@ -1,4 +1,6 @@
-"""Whatever a payment hub is told is a valid message by the published schema, says whose it is, and holds strangers' texts as texts."""
+"""Tests that every status sent to a payment hub is schema-valid, identifies its sender and escapes
+untrusted text.
+"""
 
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -31,7 +33,9 @@ PAYING = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001
 
 @pytest.fixture(scope="module")
 def judged(shared_vectors: Path):
-    """Checks a file against the published schemas, and gives its parts."""
+    """Return a function that validates a file against the published schemas and returns its
+    parts.
+    """
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
         pytest.skip(f"no published schemas at {folder}")

@@ -1,4 +1,4 @@
-"""Message versions and spellings that other systems write are accepted."""
+"""Tests that the message versions and spellings used by other systems are accepted."""
 
 import pytest
 

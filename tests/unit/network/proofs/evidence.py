@@ -1,4 +1,6 @@
-"""A small genuine chain: blocks with outcomes, links, history, certificates and receipts, signed by real keys."""
+"""A small valid test chain with blocks, outcomes, block hashes, history, certificates and receipts,
+signed with real keys.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -45,7 +47,9 @@ FORBIDDEN = Finding(4, 1, 3, 600_000_000, 500_000_000, 0)
 
 
 def signed(transaction: Transaction, *signers: int) -> Transaction:
-    """On this chain, signed by the spend keys of these numbers."""
+    """Return the transaction bound to the test chain and signed with the spend keys numbered
+    `signers`.
+    """
     draft = replace(transaction, chain=CHAIN)
     digest = DIGESTER.digest(draft)
     witnesses = sorted(
@@ -64,7 +68,7 @@ def payment(number: int) -> Transfer:
 
 @dataclass
 class Said:
-    """What the execution says of one transaction."""
+    """The execution result of one transaction."""
 
     status: Status = Status.SETTLED
     reason: RejectReason | None = None
@@ -91,7 +95,7 @@ class Block:
 
 @dataclass
 class Chain:
-    """Blocks 1 … n. `state_root` is whatever the test says."""
+    """A test chain of blocks 1 to n. The test chooses each `state_root`."""
 
     blocks: list[Block] = field(default_factory=list)
 
@@ -132,7 +136,9 @@ class Chain:
         return block
 
     def proof(self, height: int, certified: int | None = None) -> BlockProof:
-        """The block's proof, certified directly or by a later block."""
+        """Return the proof for the block at `height`, certified directly or through the later block
+        `certified`.
+        """
         block = self.blocks[height - 1]
         if certified is None:
             return BlockProof(block.header, block.result, certificate(block))
@@ -180,7 +186,9 @@ def certificate(
     phase: Phase = Phase.COMMIT,
     epoch: int = 0,
 ) -> Certificate:
-    """Members sign `block`'s link. Member n of the example genesis has vote key n + 1."""
+    """Return a quorum certificate for `block`. Validator n of the example genesis signs with vote
+    key n + 1.
+    """
     header = block.header
     names = Epoch(epoch), View(view), Height(header.height)
     parent = Link(header.parent_link)
@@ -196,7 +204,7 @@ def network() -> Genesis:
 
 
 def small_chain() -> Chain:
-    """Three blocks: five transactions of every sort, one transaction, none."""
+    """Return a chain of three blocks, with five assorted transactions, one transaction and none."""
     chain = Chain()
     opened = Said(opened=b"\x77" * 20)
     chain.add(

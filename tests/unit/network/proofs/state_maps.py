@@ -1,4 +1,6 @@
-"""The state map twice: as it was compiled, and as it is where nothing was."""
+"""Test parameters for both implementations of the state map: the C extension and the pure Python
+fallback.
+"""
 
 import pytest
 

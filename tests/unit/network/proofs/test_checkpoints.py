@@ -1,4 +1,6 @@
-"""A checkpoint against genesis alone: a quorum's one signature, and every way in which it is not one."""
+"""Tests for verifying a checkpoint's aggregate quorum signature with only the genesis document,
+including each failure case.
+"""
 
 import dataclasses
 import json
@@ -69,7 +71,7 @@ def test_a_quorums_one_signature_verifies_and_says_who() -> None:
     verdict = verify_checkpoint(DOCUMENT, GENESIS)
     assert (verdict.ok, verdict.height, verdict.assurance) == (True, 100, "BFT")
     assert document_from_bytes(TEXT) == DOCUMENT
-    # As many signers as there are make it no longer.
+    # The size does not depend on the number of signers.
     assert len(document_to_bytes(replace(DOCUMENT, checkpoint=signed(0, 1, 2, 3)))) == len(TEXT)
 
 
@@ -131,7 +133,7 @@ def test_a_key_whose_possession_is_not_proven_signs_for_nobody() -> None:
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, len(TEXT) - 1), st.integers(1, 255))
 def test_a_document_with_any_byte_changed_is_refused(position: int, change: int) -> None:
-    """White space is free, everything else is signed or spelt in one way."""
+    """Only whitespace may vary. Everything else is signed or has a single valid spelling."""
     other = TEXT[:position] + bytes([TEXT[position] ^ change]) + TEXT[position + 1 :]
     try:
         document = document_from_bytes(other)
@@ -149,7 +151,7 @@ def test_a_cut_document_is_refused(cut: int) -> None:
         document_from_bytes(TEXT[:cut])
 
 
-# -- as a note ---------------------------------------------------------------------------------------------------------
+# -- signed note format --
 
 
 def kept(*signers: int) -> StoredCheckpoint:
@@ -177,7 +179,9 @@ def test_the_note_of_fewer_and_of_another_network_is_refused() -> None:
 
 
 def test_a_members_vote_never_reads_as_a_note_nor_a_note_as_a_vote() -> None:
-    """Both are signed with the vote key: one has a zero byte behind its tag, the other has no zero byte at all."""
+    """Votes and notes are both signed with the vote key. A vote has a zero byte after its tag, and
+    a note contains no zero byte.
+    """
     text = STATEMENT.head(GENESIS).text()
     assert text.startswith("tallystick/")
     assert "\0" not in text

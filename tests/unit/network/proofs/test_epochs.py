@@ -1,4 +1,6 @@
-"""The chain of member sets in a receipt: each epoch is signed for by the one before, forward only."""
+"""Tests for the chain of validator sets in a receipt, in which each epoch is certified by the
+previous one.
+"""
 
 from collections.abc import Callable
 
@@ -28,7 +30,7 @@ EMPTY = Tree([]).root
 
 
 def member(number: int) -> MemberEntry:
-    """Member n votes with key n + 1, as in the example genesis."""
+    """Return validator `number`, which has vote key `number + 1` as in the example genesis."""
     key = vote_key(number + 1).public_key().public_bytes_raw()
     return MemberEntry(NodeId(number), f"m{number}", GENESIS.participants[0].id, key, bytes(32))
 
@@ -56,7 +58,7 @@ def step(epoch: int, height: int, opens: EpochMembers, *signers: int) -> EpochSt
 
 
 FIRST = step(0, 5, members(1, 0, 1, 2, 9), 0, 1, 3)
-"""Member 3 left, its spare 9 joined."""
+"""The first epoch change: validator 3 is replaced by its spare, 9."""
 SECOND = step(1, 8, members(2, 0, 1, 9, 4), 0, 2, 9)
 PLAIN = Result(bytes(32), EMPTY)
 
@@ -81,7 +83,7 @@ def test_two_changes_lead_from_genesis_to_the_members_that_signed() -> None:
     verdict = verifier.block(THIRD_EPOCH)
     assert verdict.ok, verdict.failed
     assert verdict.checks[1].sentence == "2 changes lead from genesis to the members of epoch 2"
-    # The same verifier reads blocks of any epoch, in any order.
+    # One verifier can check blocks from any epoch, in any order.
     for epoch, height, signers, steps in (
         (0, 3, (0, 1, 3), ()),
         (2, 11, (0, 1, 9), (FIRST, SECOND)),
@@ -138,7 +140,7 @@ def test_a_spoiled_chain_leads_nowhere(
     verifier = Verifier(GENESIS)
     spoiled = replace(THIRD_EPOCH, epochs=spoil(FIRST, SECOND))
     assert failed(spoiled) == why
-    # What did not hold is not remembered as if it had.
+    # A failed verification is not cached as a success.
     assert not verifier.block(spoiled).ok
     assert not verifier.block(replace(THIRD_EPOCH, epochs=())).ok
     assert verifier.block(proof(0, 3, (0, 1, 3))).ok

@@ -1,4 +1,6 @@
-"""What a stranger checks of evidence: every byte counts, and nothing convicts but two genuine statements that differ."""
+"""Tests for third-party verification of equivocation evidence. Only two validly signed, conflicting
+statements verify, and any changed byte fails.
+"""
 
 import json
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""Evidence of any epoch, from the genesis file alone: the liar is named by the number that it had then, and nobody else ever is."""
+"""Tests for verifying equivocation evidence from any epoch with only the genesis file. The result
+names only the offender, by its id in that epoch.
+"""
 
 import json
 from itertools import combinations, product
@@ -41,11 +43,15 @@ from tests.unit.network.wire.examples import vote_key
 
 ONE, OTHER, PARENT = (Link(bytes([byte]) * 32) for byte in (1, 2, 3))
 CHAINS: tuple[tuple[EpochStep, ...], ...] = ((), (FIRST,), (FIRST, SECOND))
-"""Epoch 0 has the members 0, 1, 2, 3; epoch 1 has 0, 1, 2 and the spare 9; epoch 2 has 0, 1, 4, 9."""
+"""The epoch changes that lead to epoch 0 (validators 0, 1, 2, 3), epoch 1 (0, 1, 2 and the spare 9)
+and epoch 2 (0, 1, 4, 9).
+"""
 
 
 def twice(signer: int, epoch: int, kind: Kind = Kind.COMMIT, key: int | None = None) -> Evidence:
-    """Two COMMITs at one place, or two VIEW-CHANGEs; member n signs with key n + 1."""
+    """Return evidence of two conflicting COMMIT or VIEW-CHANGE messages. Validator n signs with key
+    n + 1.
+    """
     unsigned, height = bytes(64), Height(9)
     said = [block_statement(link, PARENT, unsigned) for link in (ONE, OTHER)]
     if kind is Kind.VIEW_CHANGE:
@@ -65,7 +71,7 @@ def twice(signer: int, epoch: int, kind: Kind = Kind.COMMIT, key: int | None = N
 
 
 def reason(file: EvidenceFile) -> str:
-    """Why it proves nothing; empty if it convicts."""
+    """Return the reason why the evidence fails verification, or an empty string if it is valid."""
     failed = verify_evidence_file(file, GENESIS).failed
     return "" if failed is None else f"{failed.name}: {failed.sentence}"
 
@@ -88,7 +94,9 @@ def test_a_liar_of_any_epoch_is_named_from_genesis(
 @pytest.mark.parametrize("epoch", [0, 1, 2])
 @pytest.mark.parametrize("claimed", [0, 1, 2])
 def test_the_chain_of_another_epoch_convicts_nobody(epoch: int, claimed: int) -> None:
-    """Member 0 sits in all three epochs with one key, so only the number of the epoch can tell."""
+    """Validator 0 has the same key in all three epochs, so only the epoch number distinguishes
+    them.
+    """
     file = EvidenceFile(twice(0, epoch), CHAINS[claimed])
     assert reason(file) == (
         ""
@@ -104,7 +112,9 @@ def test_who_was_no_member_in_that_epoch_is_not_convicted(signer: int, epoch: in
 
 
 def test_a_number_that_came_back_with_another_key_means_somebody_else() -> None:
-    """Should a set ever list a number again (the contract forbids it): whoever has it now answers for now, and not for then."""
+    """The contract forbids reusing an id. Even if one were reused, its new holder would be
+    accountable only for its own epoch.
+    """
     newcomer = replace(member(20), id=NodeId(3), name="newcomer")
     opens = EpochMembers(2, (member(0), member(1), newcomer, member(9)))
     chain = FIRST, step(1, 8, opens, 0, 2, 9)
@@ -122,7 +132,7 @@ def test_a_number_that_came_back_with_another_key_means_somebody_else() -> None:
 
 
 def test_the_spare_does_not_answer_for_the_member_whose_place_it_took() -> None:
-    """Member 3's statements of epoch 0, under the number of the spare 9 and in its epoch."""
+    """Validator 3's statements from epoch 0 are attributed to the spare 9 in the spare's epoch."""
     lied = twice(3, 0)
     for changed in (
         replace(lied, signer=NodeId(9)),
@@ -133,7 +143,7 @@ def test_the_spare_does_not_answer_for_the_member_whose_place_it_took() -> None:
 
 
 def test_a_chain_that_no_quorum_signed_convicts_nobody() -> None:
-    """Two members put a stranger's key in a seat, to frame whoever sits there."""
+    """Two validators substitute another key for a third validator's key in order to frame it."""
     framed = replace(member(20), id=NodeId(2), name="m2")
     opens = EpochMembers(1, (member(0), member(1), framed, member(3)))
     forged = step(0, 5, opens, 1, 3)
@@ -142,14 +152,16 @@ def test_a_chain_that_no_quorum_signed_convicts_nobody() -> None:
     assert "names other members" in reason(EvidenceFile(twice(2, 1, key=21), (spoiled,)))
 
 
-# -- an honest member ----------------------------------------------------------------------------------------------------
+# -- honest validators --
 
 Place = tuple[Kind, int, int, int]
-"""(kind, epoch, view, height)."""
+"""A signing position: (kind, epoch, view, height)."""
 
 
 def honest_statements() -> list[tuple[Place, Said]]:
-    """All that an honest member 0 may ever sign in two epochs, two views and two heights: one of each kind at each place."""
+    """Return every statement that honest validator 0 could sign in two epochs, two views and two
+    heights, one per kind and position.
+    """
     found: list[tuple[Place, Said]] = []
     for number, (kind, epoch, view) in enumerate(product(Kind, (0, 1), (0, 1))):
         for height in (1, 2) if kind in (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT) else (0,):
@@ -166,7 +178,9 @@ def honest_statements() -> list[tuple[Place, Said]]:
 
 
 def test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed() -> None:
-    """Of two views, two epochs, two heights, two kinds: each pair, under every place that mixes theirs."""
+    """Try every pair of statements under every combination of their views, epochs, heights and
+    kinds.
+    """
     tried, sets = 0, (MemberSet.from_genesis(GENESIS), MemberSet.of(FIRST.members, "pbft"))
     for (here, one), (there, other) in combinations(honest_statements(), 2):
         pair = sorted_pair(one, other)
@@ -178,7 +192,7 @@ def test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_clai
     assert tried > 2_000
 
 
-# -- changes of a genuine file -------------------------------------------------------------------------------------------
+# -- tampering with a valid file --
 
 LIAR = 9
 GENUINE = EvidenceFile(twice(LIAR, 2), CHAINS[2])
@@ -193,7 +207,7 @@ def test_no_changed_byte_of_the_file_convicts(at: int, xor: int) -> None:
         file = evidence_from_bytes(changed)
     except Refused:
         return
-    # Only white space is free: what reads as the same value is the same file.
+    # Only whitespace may change without invalidating the file.
     assert reason(file) if file != GENUINE else not (chr(TEXT[at]) + chr(changed[at])).strip()
 
 
@@ -213,7 +227,7 @@ def test_whatever_is_changed_nobody_but_the_liar_is_named(
     keep_chain: bool,
     flips: list[tuple[int, int]],
 ) -> None:
-    """Fields of the evidence, steps left out, repeated and reordered, and bytes of the encoding."""
+    """Mutate evidence fields and encoded bytes, and omit, repeat or reorder epoch steps."""
     evidence = GENUINE.evidence
     for name, value in fields:
         evidence = replace(evidence, **{name: min(value, 4) if name == "kind" else value})
@@ -231,7 +245,7 @@ def test_whatever_is_changed_nobody_but_the_liar_is_named(
         assert found.epochs == GENUINE.epochs
 
 
-# -- the text ------------------------------------------------------------------------------------------------------------
+# -- JSON format --
 
 
 def test_white_space_is_free_and_nothing_else_is() -> None:

@@ -1,4 +1,6 @@
-"""A receipt's file: people can read it, it has one text only, and no changed byte of it ever verifies."""
+"""Tests that a receipt's JSON file is human-readable, has one canonical form, and fails
+verification if any byte changes.
+"""
 
 import json
 import sys
@@ -103,7 +105,7 @@ def test_block_and_state_proofs_have_documents_of_their_own() -> None:
             state_from_document(false)
 
 
-# One text only.
+# Canonical form.
 
 
 def refused(data: bytes) -> RejectReason:
@@ -213,7 +215,9 @@ def test_nesting_is_refused_whatever_the_recursion_limit() -> None:
 
 
 def test_the_fullest_receipt_opens_fewer_brackets_than_the_bound_and_fits_its_file() -> None:
-    """64 findings, 64 votes, ten signatures by ten keys, three paths of 64 hashes."""
+    """The largest receipt has 64 findings, 64 votes, ten signatures from ten keys, and three paths
+    of 64 hashes.
+    """
     opened = signed(opening(), *range(1, 11))
     keys = tuple(witness.key for witness in opened.witnesses)
     raw = encode(replace(opened, keys=keys))
@@ -255,7 +259,7 @@ def test_numbers_without_a_name_and_bytes_without_a_meaning_have_no_document() -
             receipt_to_bytes(receipt)
 
 
-# No changed byte verifies.
+# Any changed byte fails verification.
 
 
 @pytest.mark.parametrize("receipt", [PLAIN, ANCHORED], ids=["own certificate", "anchored"])
@@ -275,7 +279,7 @@ def test_a_change_of_any_one_byte_of_the_file_never_verifies(receipt: Receipt) -
             assert not verdict.ok, (at, data[at - 20 : at + 20], changed)
     assert (
         parsed > len(data) // 4
-    )  # most digits of hex change into others: the verifier finds those
+    )  # most changed hex digits still parse, so the verifier must catch them
 
 
 def test_a_file_cut_or_grown_by_one_byte_anywhere_never_verifies() -> None:

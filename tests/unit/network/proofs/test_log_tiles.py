@@ -1,4 +1,6 @@
-"""Tiles: the specification's own numbers, every proof from files alone, and nothing believed that does not lead to the root."""
+"""Tests for log tiles: the specification's examples, building every proof from tile files, and
+rejecting tiles that do not match the root.
+"""
 
 import pytest
 from hypothesis import given, settings
@@ -82,7 +84,9 @@ def test_roots_paths_and_growth_come_from_files_alone(size: int, data: st.DataOb
 @settings(max_examples=40, deadline=None)
 @given(st.integers(1, 700), st.integers(0, 700))
 def test_what_is_new_is_all_that_is_added(size: int, before: int) -> None:
-    """The files of an earlier export and what the next one writes are all that the new size needs."""
+    """An earlier export plus the files of the next export contain every tile needed for the new
+    size.
+    """
     before = min(before, size)
     had = {tile for tile in tiles_of(before) if tile.full}
     assert set(tiles_of(size)) <= had | set(tiles_of(size, before))
@@ -133,7 +137,9 @@ def test_a_cut_or_lengthened_file_is_refused(change: object) -> None:
 def test_an_older_checkpoint_is_audited_after_its_partial_tiles_have_gone(
     size: int, more: int, data: st.DataObject
 ) -> None:
-    """An export removes them once the full ones are there. Whoever came first with the old checkpoint reads those."""
+    """An export deletes partial tiles once the full ones exist. A client with the older checkpoint
+    then reads the full tiles.
+    """
     older = files_of(size)
     files = files_of(size + more)
     full = {path for path in files if ".p/" not in path}

@@ -1,4 +1,6 @@
-"""Small trees exhaustively: every size, every leaf, every false index, against the RFC's recursive definition."""
+"""Exhaustive tests of small Merkle trees against the recursive definition in RFC 6962, covering
+every size, leaf and wrong index.
+"""
 
 from hashlib import sha256
 
@@ -23,7 +25,7 @@ SMALL = 33
 
 
 def defined_root(leaves: list[bytes]) -> bytes:
-    """MTH of RFC 6962 section 2.1, word for word, over leaf hashes."""
+    """Compute MTH over leaf hashes, exactly as defined in RFC 6962 section 2.1."""
     if not leaves:
         return sha256().digest()
     if len(leaves) == 1:

@@ -1,4 +1,4 @@
-"""A proof of non-settlement: every way in which a place can be empty, and nothing false that looks like one."""
+"""Tests for non-inclusion proofs: each valid form verifies, and forged proofs do not."""
 
 import json
 from bisect import bisect_left
@@ -80,7 +80,7 @@ def test_what_proves_nothing_stops_at_its_step(name: str) -> None:
 
 
 def test_a_gap_between_the_neighbours_is_seen() -> None:
-    """The entry that stands in the gap may be the very one that is said to be absent."""
+    """The skipped entry could be the one that is claimed to be absent."""
     _, absence = FALSE["a gap between the neighbours"]
     verdict = verify_absence(absence, NETWORK.genesis)
     assert verdict.failed is not None
@@ -110,7 +110,7 @@ def test_an_open_window_is_never_read_as_a_closed_one() -> None:
         CLOSED_WINDOW.decode(OPEN_WINDOW.encode(opened))
 
 
-# -- the file --
+# -- file format --
 
 
 @pytest.mark.parametrize("name", TRUE)
@@ -135,7 +135,9 @@ def test_a_file_over_its_bound_is_refused_unread() -> None:
 
 @pytest.mark.parametrize("held", [0, 2])
 def test_a_change_of_any_one_byte_of_the_file_never_verifies(held: int) -> None:
-    """Every position of a small one, by a bit and by another digit."""
+    """Change each byte of a small proof, both by flipping a bit and by substituting another
+    digit.
+    """
     small = shown_of(NETWORK, example_entries(NETWORK)[:held], fillers=0).absence(LOST)
     assert verify_absence(small, NETWORK.genesis).ok
     data = absence_to_bytes(small)
@@ -179,7 +181,7 @@ def test_a_change_of_any_one_bit_of_the_encoding_never_verifies() -> None:
             assert not check_absence(verifier, absence).ok, at
 
 
-# -- against a plain model --
+# -- comparison with a reference model --
 
 _ENTRY = st.builds(
     lambda account, id_, digest, flag: (
@@ -201,7 +203,7 @@ _ENTRY = st.builds(
 def test_it_verifies_exactly_if_no_authorised_entry_is_the_digests_own(
     others: set[bytes], ordered: bool, low: int, high: int
 ) -> None:
-    """Whatever two neighbours somebody picks: they never prove the absence of what is there."""
+    """No choice of two neighbors can prove the absence of an entry that is present."""
     own = LOST.account + LOST.id + DIGEST + TOOK_ID + bytes(32)
     shown = shown_of(NETWORK, [*others, *([own] if ordered else [])])
     honest = shown.absence(LOST)
@@ -210,7 +212,7 @@ def test_it_verifies_exactly_if_no_authorised_entry_is_the_digests_own(
     place = bisect_left(shown.entries, lowest_authorized_entry(LOST.account, LOST.id, DIGEST))
     true = not ordered and (low, min(high, len(shown.entries))) == (place, place)
     verdict = verify_absence(replace(honest, proof=picked), NETWORK.genesis)
-    if low <= len(shown.entries):  # else both are left out, as at the end of the window
+    if low <= len(shown.entries):  # otherwise both are omitted, as at the end of the window
         assert verdict.ok is true
 
 

@@ -1,4 +1,6 @@
-"""Whose payment a receipt is of: a genuine receipt of somebody else's payment satisfies nobody who says what he expects."""
+"""Tests that a valid receipt for a different payment fails verification when the caller specifies
+the expected payment details.
+"""
 
 from decimal import Decimal
 

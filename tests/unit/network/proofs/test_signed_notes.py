@@ -1,4 +1,6 @@
-"""Signed notes and cosignatures: the published example, what a strict reader refuses, and whose line counts."""
+"""Tests for signed notes and cosignatures: the published example, strict parsing, and which
+signature lines count.
+"""
 
 from base64 import b64decode
 
@@ -45,7 +47,7 @@ TEXT = note().text().encode()
 
 
 def test_the_example_of_gos_note_package_has_our_key_id_and_signature() -> None:
-    """golang.org/x/mod/sumdb/note, documentation of `Open`."""
+    """The example is from the documentation of `Open` in golang.org/x/mod/sumdb/note."""
     key = parse_vkey("PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW")
     text = (
         b"If you think cryptography is the answer to your problem,\n"
@@ -101,7 +103,7 @@ def test_a_note_with_any_byte_changed_is_not_that_note(position: int, change: in
         signed = verify_lines(parse_note(other), [LOG_KEY, WITNESS_KEY])
     except Refused:
         return
-    assert len(signed) < 2  # a changed name or id makes a stranger's line of it
+    assert len(signed) < 2  # a changed name or key id turns the line into an unknown signer's
 
 
 @pytest.mark.parametrize("cut", range(0, len(TEXT), 3))
@@ -125,7 +127,7 @@ def test_a_cut_note_is_refused_or_lacks_a_signer(cut: int) -> None:
         HEAD.text().replace("20852163", str(2**63)) + "\n— a AAAAAAA=\n",
         HEAD.text().replace("example.com/log", "") + "\n— a AAAAAAA=\n",
         HEAD.text() + "an extension\n\n— a AAAAAAA=\n",
-        HEAD.text() + "\n— a AAAAAAB=\n",  # other trailing bits
+        HEAD.text() + "\n— a AAAAAAB=\n",  # non-canonical base64 trailing bits
         HEAD.text() + "\n— a+b AAAAAAA=\n",
         HEAD.text() + "\n- a AAAAAAA=\n",
         HEAD.text() + "\n— a AAAA\n",

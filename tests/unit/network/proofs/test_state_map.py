@@ -1,4 +1,6 @@
-"""The map of every small shape: buckets split above 32 keys and merge at 32; layers stack, commit and are dropped."""
+"""Tests for the state map: buckets split above 32 keys and merge at 32, and layers can be stacked,
+committed and discarded.
+"""
 
 import tracemalloc
 from collections.abc import Callable
@@ -33,14 +35,14 @@ CompiledLayer, compiled_leaves = Layer, blinded_leaves
 
 @pytest.fixture(autouse=True, params=BOTH)
 def each_version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All that follows is true of both."""
+    """Run each test against both the compiled and the pure Python implementation."""
     version: ModuleType = request.param
     for name in ("StateMap", "Layer", "blinded_leaves"):
         monkeypatch.setitem(globals(), name, getattr(version, name))
 
 
 def key(number: int, prefix: bytes = b"") -> bytes:
-    """A key hash; small numbers under one prefix share all their nibbles but the last few."""
+    """Return a key hash. Small numbers with the same prefix differ only in their last nibbles."""
     return prefix + number.to_bytes(32 - len(prefix), "big")
 
 
@@ -122,7 +124,7 @@ def test_a_bucket_that_is_emptied_and_filled_in_one_block_forgets_what_it_held()
 def test_a_key_found_across_entries_is_not_a_key() -> None:
     odd = b"\x02" * 32
     inside = b"\x02" * 16 + b"\x03" * 16
-    # The leaf of one entry and the start of the next spell the key that is asked for.
+    # The end of one entry and the start of the next together match the requested key.
     pairs = {b"\x01" * 32: b"\x00" * 16 + odd[:16], inside: odd}
     state = loaded(pairs)
     assert odd in state.prove(odd).bucket
@@ -198,13 +200,14 @@ def test_neither_dropped_nor_committed_layers_keep_their_nodes() -> None:
             layer = state.layer(None, dict.fromkeys(some, bytes([number]) * 32))
             state.layer(layer, dict.fromkeys(some))
             state.commit(layer)
-        assert tracemalloc.get_traced_memory()[0] < 8_000_000  # all of them have 50 million
+        # retaining all layers would take 50 MB
+        assert tracemalloc.get_traced_memory()[0] < 8_000_000
     finally:
         tracemalloc.stop()
 
 
 def test_a_layer_alone_knows_too_whether_its_nodes_are_there() -> None:
-    """`StateMap` asks before: here nobody does."""
+    """`StateMap` normally performs this check first. This test uses `Layer` directly."""
     base = Layer()
     chosen, loser = base.written({key(1): bytes(32)}), base.written({key(2): bytes(32)})
     above = chosen.written({key(3): bytes(32)})

@@ -1,7 +1,8 @@
-"""A proof about the state shows what is there or that nothing is; every hostile shape of it is refused.
+"""Tests that state proofs show a key's value or its absence, and that malformed proofs are
+rejected.
 
-Where the hostile prover would need a root that no honest map has, the test makes that root: the verifier must
-refuse the shape itself, not only the hash.
+If a forged proof needs a root that no valid map has, the test computes that root. The verifier must
+reject the proof's structure, not only a hash mismatch.
 """
 
 from random import Random
@@ -38,7 +39,7 @@ STATE = state_of(PAIRS)
 
 
 def root_led_to(key_hash: bytes, proof: StateProof) -> bytes:
-    """The root that a proof leads to, whatever its shape: the hostile prover's own arithmetic."""
+    """Compute the root for a proof without validating its structure, as an attacker would."""
     hash_ = bucket_hash(proof.bucket)
     for depth in range(len(proof.steps) - 1, -1, -1):
         step, at = proof.steps[depth], 32 * nibble_of(key_hash, depth)

@@ -1,4 +1,4 @@
-"""A statement with proofs: what it shows is true, and what is left out shows."""
+"""Tests that verifying an account statement detects both false and omitted entries."""
 
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -35,7 +35,9 @@ HOUR_MS = 3_600_000
 
 
 class Kept:
-    """Two customers' payments over two and a half days, and what a node proves of Alice's account each noon."""
+    """A fixture with two customers' payments over two and a half days, and a proof of Alice's
+    account at each noon.
+    """
 
     def __init__(self) -> None:
         self.town = town = Town()
@@ -55,12 +57,16 @@ class Kept:
             self.records.append(self.record())
 
     def _payment(self, draw: Random) -> bytes:
-        """Of few different amounts, so that many cancel each other; some are refused."""
+        """Return a random payment. There are few distinct amounts, so many payments offset each
+        other. Some are rejected.
+        """
         payer, payee = draw.sample((self.alice, self.bob), 2)
         return self.town.pays(payer, payee, draw.choice((1_00, 2_00, 6_000_00)), draw.choice(("USD", "EUR")))  # fmt: skip
 
     def _another_member(self, number: int) -> bytes:
-        """Certificates of later epochs need the changes that lead to them."""
+        """Return a transaction that adds a validator, so that later certificates require proofs of
+        epoch changes.
+        """
         key = VoteKeys(number + 1, real=True).public[number]
         entry = MemberEntry(NodeId(number), f"node-{number}", ALDER, key, bytes([number]) * 32)
         lists = {"leaving": (), "joining": (entry,), "spares": ()}
@@ -86,7 +92,7 @@ def kept() -> Kept:
 
 @cache
 def settled(holder: str = "alice") -> tuple[Receipt, ...]:
-    """Receipts of what settled in an account since it was opened."""
+    """Return the receipts of the transactions that settled in the account since it was opened."""
     account = getattr(kept(), holder).account
 
     def fits(receipt: Receipt) -> bool:
@@ -104,7 +110,7 @@ def statement(
 
 
 def fails_at(statement: ProvenStatement) -> tuple[str, str]:
-    """The check that does not hold, and its sentence."""
+    """Return the name and message of the check that fails."""
     verdict = verify_statement(statement, kept().town.genesis)
     assert not verdict.ok
     assert (verdict.exit_code, verdict.height) == (1, None)
@@ -150,7 +156,7 @@ def test_any_payment_that_is_left_out_shows() -> None:
 
 
 def test_two_payments_that_cancel_each_other_show_when_both_are_left_out() -> None:
-    """All balances fit. What left the account in that hour does not."""
+    """The balances still match, but the account's outgoing total for that hour does not."""
     whole, hidden = list(settled()), 0
     ends = [record.block.header.height for record in kept().records]
     alike: dict[tuple[int, str, int], dict[bool, Receipt]] = {}

@@ -1,4 +1,4 @@
-"""Who votes, and the arithmetic of a quorum."""
+"""Tests for validator sets and quorum sizes."""
 
 import pytest
 from msgspec.structs import replace

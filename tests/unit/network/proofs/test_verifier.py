@@ -1,4 +1,6 @@
-"""A genuine receipt verifies, with every step named; one that is false in any single place does not."""
+"""Tests that a valid receipt passes each named check, and that a receipt with any one wrong field
+fails.
+"""
 
 from collections.abc import Callable
 from hashlib import sha256
@@ -42,7 +44,7 @@ STEPS = [
 
 
 def failure(receipt: Receipt) -> tuple[str, str]:
-    """(step, sentence) of the check that fails; every earlier one holds."""
+    """Return (name, message) of the failing check, and assert that all earlier checks pass."""
     verdict = verify_receipt(receipt, GENESIS)
     assert not verdict.ok
     assert verdict.exit_code == EXIT_NOT_VERIFIED
@@ -94,7 +96,7 @@ def test_the_verifier_checks_a_shared_block_once_and_an_equal_one_afresh() -> No
     assert verifier.receipt(first).ok
 
 
-# What is false in one place. Each pair: what is changed, and the step that finds it.
+# Receipts with one wrong field. Each pair is a change and the check that detects it.
 
 HeaderChange = Callable[[Header], Header]
 
@@ -195,7 +197,7 @@ def test_a_later_block_anchors_only_what_its_history_holds() -> None:
     block = replace(receipt.block, anchor=forged)
     assert failure(replace(receipt, block=block))[0] == "link"
 
-    # A block cannot be certified through itself, nor through an earlier one.
+    # A block cannot be certified through itself or through an earlier block.
     for certified in (1, 2):
         later = replace(
             chain.proof(1, 2).anchor or anchor, header=chain.blocks[certified - 1].header
@@ -217,11 +219,11 @@ def test_a_receipt_is_for_its_own_network_only() -> None:
     assert verdict.checks[-1].message == "the block belongs to another network"
 
 
-# The transaction and its outcome. Here the quorum signs what the test says, however odd.
+# The transaction and its outcome. In these tests the quorum signs any outcome, even an invalid one.
 
 
 def alone(transaction: Transaction, said: Said = SETTLED, **changes: object) -> Receipt:
-    """The receipt of a block that holds this transaction and a second one."""
+    """Return the receipt for `transaction` in a block that contains one other transaction."""
     outcome = replace(outcome_of(transaction, said, 1, 0), **changes)
     second = payment(99)
     chain = Chain()
@@ -311,7 +313,9 @@ def test_a_transaction_for_another_chain_or_lane_or_with_a_bad_field_is_refused(
 def test_a_rejection_of_bytes_that_the_account_did_not_sign_says_nothing_of_its_digest(
     reason: RejectReason,
 ) -> None:
-    """Anybody can sign the payer's message with a key of his own and have that rejected first."""
+    """An attacker can sign the payer's message with their own key and get that copy rejected
+    first.
+    """
     stranger = signed(replace(payment(1), witnesses=()), 5)
     verdict = verify_receipt(alone(stranger, Said(Status.REJECTED, reason)), GENESIS)
     assert verdict.ok

@@ -1,4 +1,4 @@
-"""A link over a real WebSocket whose other end is gone."""
+"""Tests for a peer connection over a real WebSocket after the remote end has disconnected."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from tallystick.network.wire.ids import NodeId
 
 
 class Deaf:
-    """A sink that hears nothing."""
+    """A sink that ignores all events."""
 
     def on_peer_up(self, peer: NodeId) -> None: ...
 
@@ -22,7 +22,7 @@ class Deaf:
 
 
 async def test_a_ping_that_nobody_waits_for_any_more_ends_the_link_without_an_alarm() -> None:
-    """A node that stood still for a while, as a machine that was paused, reads what came before its peer gave it up."""
+    """A node that was paused reads messages that its peer sent before closing the connection."""
 
     async def ping_and_go(request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse()

@@ -1,4 +1,6 @@
-"""The pure rules between nodes: who dials, who is refused, what a peer may cost, what an outbox may lose."""
+"""Tests for the I/O-free transport rules: which node dials, which peers are refused, per-peer rate
+limits, and what the outbox may drop.
+"""
 
 import pytest
 from hypothesis import given
@@ -48,7 +50,7 @@ def hello(node: int = 2, **changes: object) -> Hello:
     return Hello(**{**facts, **changes})  # type: ignore[arg-type]
 
 
-# Who dials ------------------------------------------------------------------------------------------
+# -- dialing --
 
 
 @given(st.integers(0, OBSERVER_ID_MIN - 1), st.integers(0, OBSERVER_ID_MIN - 1))
@@ -73,7 +75,7 @@ def test_back_off_doubles_from_its_floor_to_its_cap_and_is_spread_over_half() ->
     assert highs[0] < BACK_OFF_MS_MIN
 
 
-# The hello ------------------------------------------------------------------------------------------
+# -- handshake --
 
 
 def test_two_nodes_of_one_network_have_no_objection() -> None:
@@ -110,7 +112,7 @@ def test_hello_and_refusal_survive_the_wire_and_other_channels_say_nothing_here(
             session_message(pack(Channel.SESSION, garbage))
 
 
-# Budgets --------------------------------------------------------------------------------------------
+# -- rate limits --
 
 
 def test_a_bucket_lends_one_large_frame_and_asks_for_patience_afterwards() -> None:
@@ -167,7 +169,7 @@ def test_one_channel_does_not_spend_another_ones_budget() -> None:
     assert budget.spend(Channel.CONSENSUS, 1, 100, 0) == 0
 
 
-# The outbox -----------------------------------------------------------------------------------------
+# -- outbox --
 
 VOTE, BODIES, ANSWER = (
     pack(channel, b"x" * 99) for channel in (Channel.CONSENSUS, Channel.BODIES, Channel.CATCH_UP)

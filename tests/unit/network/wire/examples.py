@@ -1,4 +1,4 @@
-"""Fixed examples that several tests share."""
+"""Example values shared by several tests."""
 
 from functools import cache
 
@@ -212,7 +212,9 @@ def appoint() -> Appoint:
 
 @cache
 def checkpoint_key(member: int) -> CheckpointKey:
-    """With its proof, by a secret of the member's own."""
+    """Return a validator's checkpoint key with its proof of possession, derived from the
+    validator's id.
+    """
     secret = SecretKey((member + 1).to_bytes(32, "big"))
     return CheckpointKey(NodeId(member), secret.public_key, secret.prove_possession())
 
@@ -238,7 +240,9 @@ EVERY_KIND: tuple[Transaction, ...] = (
 
 
 def genesis() -> Genesis:
-    """Four members, five participants, two assets, three rules: nothing wrong with it."""
+    """Return a valid genesis document with four validators, five participants, two assets and three
+    rules.
+    """
     participants = tuple(
         ParticipantEntry(
             ParticipantId(number),

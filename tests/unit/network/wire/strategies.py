@@ -1,4 +1,4 @@
-"""Hypothesis strategies: every transaction kind, with the extremes of every field."""
+"""Hypothesis strategies for every transaction type, including the extreme values of each field."""
 
 from hypothesis import strategies as st
 

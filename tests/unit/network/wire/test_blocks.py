@@ -1,4 +1,6 @@
-"""Header, result, link and domain tags: every field counts, and no digest is good for another purpose."""
+"""Tests for block headers, results, block hashes and domain tags. Every field affects the hash, and
+hashes are domain-separated.
+"""
 
 from hashlib import sha256
 

@@ -1,4 +1,6 @@
-"""BLS12-381 against py-ecc as a second opinion, and what is refused although the curve library would take it."""
+"""Tests that compare BLS12-381 signatures with py-ecc, and that cover inputs which the curve
+library accepts but this project rejects.
+"""
 
 from typing import Any
 
@@ -11,7 +13,9 @@ from py_ecc.optimized_bls12_381.optimized_curve import curve_order
 from tallystick.network.wire import bls
 
 Oracle: Any = G2ProofOfPossession
-"""Its argument types are new names for bytes and int."""
+"""The py-ecc reference implementation, typed as `Any` because its arguments are `NewType` wrappers
+of bytes and int.
+"""
 
 SECRETS = st.integers(1, curve_order - 1)
 SLOW = settings(max_examples=3, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -79,7 +83,7 @@ def test_keys_and_signatures_that_cancel_out_verify_nothing() -> None:
 
 
 def test_a_key_made_of_the_others_signs_for_all_and_cannot_prove_possession() -> None:
-    """The rogue key attack: why a member's key is admitted with its proof only."""
+    """The rogue key attack, which is why a validator's key requires a proof of possession."""
     honest, own = KEYS[2], KEYS[5]
     from py_arkworks_bls12381 import G1Point
 

@@ -1,4 +1,6 @@
-"""The checkpoint keys of a genesis document: one for each member with its proof, or none; and a node's key file."""
+"""Tests for checkpoint keys in the genesis document and in a node's key file. Either every
+validator has a key with a proof of possession, or none does.
+"""
 
 from pathlib import Path
 

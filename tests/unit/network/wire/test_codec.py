@@ -1,4 +1,6 @@
-"""One value, one encoding: whatever else a peer sends is refused, and nothing it sends raises anything but `Refused`."""
+"""Tests for canonical encoding. Non-canonical input is rejected, and decoding never raises anything
+other than `Refused`.
+"""
 
 import sys
 from hashlib import sha256
@@ -44,7 +46,7 @@ def test_garbage_is_refused_and_never_crashes(raw: bytes) -> None:
 def test_a_flipped_bit_is_refused_or_is_another_transaction(
     transaction: Transaction, data: st.DataObject
 ) -> None:
-    """There are no two encodings of one value, so a changed byte can never mean the same."""
+    """Each value has exactly one encoding, so changed bytes can never decode to the same value."""
     raw = encode(transaction)
     bit = data.draw(st.integers(0, 8 * len(raw) - 1))
     spoiled = bytearray(raw)
@@ -202,7 +204,9 @@ def test_an_array_that_claims_four_billion_elements_is_refused_at_once() -> None
 
 
 def test_deep_nesting_is_refused_by_type_whatever_the_recursion_limit() -> None:
-    """msgspec recurses up to Python's limit, which py_ecc raises to 100,000: enough to overrun the stack."""
+    """msgspec recurses up to Python's recursion limit. py_ecc raises that limit to 100,000, which
+    is enough to overflow the stack.
+    """
     before = sys.getrecursionlimit()
     sys.setrecursionlimit(1_000_000)
     try:
@@ -216,7 +220,7 @@ def test_deep_nesting_is_refused_by_type_whatever_the_recursion_limit() -> None:
 
 
 class Turtle(msgspec.Struct, array_like=True):
-    """Stands on another."""
+    """A recursive struct."""
 
     below: "Turtle | None" = None
 
@@ -230,7 +234,9 @@ def test_a_codec_of_a_type_without_a_depth_is_not_made(open_type: type[object]) 
 
 
 def test_the_largest_transaction_stays_far_below_its_bound() -> None:
-    """The bound has room for new kinds; if a kind comes near it, the bound is wrong."""
+    """The size limit leaves headroom for new transaction types. If a type approaches the limit, the
+    limit is too low.
+    """
     witnesses = (Witness(255, b"\xff" * 33, b"\xff" * 64),) * bounds.WITNESSES_PARSED_MAX
     largest = replace(opening(), keys=(b"\xff" * 33,) * bounds.SIGNATURES_MAX, witnesses=witnesses)
     assert len(encode(largest)) < bounds.TRANSACTION_BYTES_MAX // 3

@@ -1,4 +1,6 @@
-"""The compiled digest equals eth-account's generic one, for every kind and every extreme."""
+"""Tests that the optimized EIP-712 digest matches eth-account's generic implementation for every
+transaction type and extreme value.
+"""
 
 from typing import Any
 
@@ -94,7 +96,9 @@ def test_every_kind_has_its_signed_form_and_its_type_string() -> None:
 @given(st.lists(st.text(max_size=12), min_size=300, max_size=300, unique=True))
 @settings(max_examples=3, deadline=None)
 def test_more_asset_codes_than_are_remembered_change_no_digest(codes: list[str]) -> None:
-    """A hostile client may name any number of assets; a forgotten hash is only made anew."""
+    """A malicious client can use any number of asset codes. An evicted hash is simply
+    recomputed.
+    """
     digester = Digester(DOMAIN)
     first = [digester.digest(replace(transfer(), asset=code)) for code in codes]
     again = [digester.digest(replace(transfer(), asset=code)) for code in codes]

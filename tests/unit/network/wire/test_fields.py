@@ -1,4 +1,6 @@
-"""Faults of a change of members that its bytes alone show: refused before ordering, each with its sentence."""
+"""Tests for stateless validation of validator set changes, which are refused before ordering with a
+specific message.
+"""
 
 import pytest
 from msgspec.structs import replace

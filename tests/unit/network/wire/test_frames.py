@@ -1,4 +1,4 @@
-"""Envelopes: what is packed is unpacked, every bound at and over it, hostile bytes are refused whole."""
+"""Tests for frame encoding: round trips, each size limit, and rejection of malformed frames."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,6 @@
-"""The genesis document: one hash, one readable spelling, every fault named at once."""
+"""Tests for the genesis document: its hash, its canonical JSON form, and validation that reports
+all errors together.
+"""
 
 import msgspec
 import pytest

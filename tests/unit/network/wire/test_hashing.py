@@ -1,4 +1,6 @@
-"""The compiled functions and their Python twins say the same of all bytes, well formed or not (PEP 399)."""
+"""Tests that the C hashing functions and their Python equivalents agree on both valid and malformed
+input (PEP 399).
+"""
 
 from random import Random
 
@@ -37,7 +39,9 @@ def test_leaves(leaves: list[bytes]) -> None:
 
 @compiled
 def test_leaves_of_every_length_beside_each_other() -> None:
-    """Messages are hashed eight at a time where that is quicker, short and long ones mixed, and very long ones alone."""
+    """Where it is faster, short and long messages are hashed together in batches of eight. Very
+    long messages are hashed individually.
+    """
     lengths = list(range(2_400))
     Random(5).shuffle(lengths)
     leaves = [Random(length).randbytes(length) for length in [*lengths, 70_000, 3]]
@@ -66,7 +70,9 @@ def test_transfers_have_the_digest_that_everything_else_gives_them(many: list[Tr
 def test_bytes_that_decode_refuses_have_no_digest(
     draft: Transfer | Payment, data: st.DataObject
 ) -> None:
-    """But for values beyond a field's bounds, which are canonical, too: `decode_canonical` refuses those."""
+    """Out-of-range field values are the exception, because their encoding is canonical.
+    `decode_canonical` rejects them.
+    """
     raw = bytearray(encode(draft))
     at = data.draw(st.integers(0, len(raw) - 1))
     raw[at] = data.draw(st.integers(0, 255))
@@ -86,7 +92,8 @@ def test_every_changed_byte_of_a_transfer(draft: Transfer | Payment) -> None:
 
 
 PAYS = (Transfer, Payment)
-LOOSE = Codec(msgspec.defstruct("Transfer", [  # a transfer whose fields have types and lengths, but no bounds
+# a transfer with typed, fixed-length fields but no range limits
+LOOSE = Codec(msgspec.defstruct("Transfer", [
     ("chain", int), ("lane", int), ("account", bytes), ("id", bytes), ("valid_until_ms", int), ("payload_root", bytes),
     ("creditor", bytes), ("asset", str), ("amount_minor", int), ("settle_by_ms", int), ("witnesses", tuple[tuple[int, bytes, bytes], ...]),
 ], array_like=True, forbid_unknown_fields=True, tag=3), bytes_max=10_000)  # fmt: skip
@@ -97,7 +104,9 @@ LOOSE_PAYMENT = Codec(msgspec.defstruct("Payment", [
 
 
 def _check(raw: bytes) -> None:
-    """What has a digest is canonical, and the digest is that of the fields that Python reads."""
+    """Assert that bytes with a digest are canonical, and that the digest matches the fields that
+    Python decodes.
+    """
     (digest,) = DIGESTER.of_transfers([raw])
     try:
         transaction = decode(raw)

@@ -1,4 +1,6 @@
-"""The ground floor is cheap to import and drags in nothing that raises limits or touches the world."""
+"""Tests that the wire package is cheap to import and loads nothing that raises interpreter limits
+or performs I/O.
+"""
 
 import subprocess
 import sys

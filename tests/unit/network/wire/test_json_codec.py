@@ -1,4 +1,4 @@
-"""The readable form of any struct, absent parts included."""
+"""Tests for the JSON form of structs, including optional fields."""
 
 from typing import Annotated
 

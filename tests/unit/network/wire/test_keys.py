@@ -1,4 +1,6 @@
-"""One verdict per signature: what is refused, and that a hostile key never gets as far as a check."""
+"""Tests that signature verification is unambiguous, and that invalid keys are rejected before any
+signature is checked.
+"""
 
 import pytest
 from coincurve import PrivateKey
@@ -51,7 +53,7 @@ def test_r_or_s_out_of_range_is_refused(bad: int) -> None:
 
 
 def test_r_that_differs_by_the_order_is_refused_though_it_is_equal_modulo_n() -> None:
-    """r + n fits in 256 bits only for tiny r; the library must not reduce it silently."""
+    """r + n fits in 256 bits only for a very small r. The library must not silently reduce it."""
     assert not verify_spend(WITNESS.key, DIGEST, number(SECP256K1_ORDER + 1) + S)
 
 
@@ -152,7 +154,9 @@ SMALL_ORDER_Y = (
     "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
     "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
 )
-"""As published in many places; the product derives them from the curve instead."""
+"""Published y coordinates of the small-order points. The production code derives them from the
+curve instead.
+"""
 
 
 @pytest.mark.parametrize("y", SMALL_ORDER_Y)
@@ -171,9 +175,16 @@ BORDER_CASES = [
     (TORSION_KEY, "b29b126a2a5a7c42d716e0163335915f58566cf48e93d634b6fba4d0b5f670929ac8cabf52ea7ffe37d8bc68ad49d71f6e0cf08c12696e3fa66631aebc4af603", False),
     (TORSION_KEY, "bdbd04ae3e17c7ed7db88ded0faa0c0bb5224c4fc8600a2ccf2b684a10a63a5099337ef61d577b359360711fc28e6872b0301c0e957c8949e1b6eb54e152d40e", True),
 ]  # fmt: skip
-"""Key, signature over "hello", and the rule's verdict, where libraries differ: an honest one; R with a part of order 8, which only
-a verifier with a cofactor takes; R = identity, which libsodium refuses; a key with a part of order 8, whose signatures hold without
-the cofactor for one message in eight. Made from the curve's equations."""
+"""Cases on which Ed25519 libraries disagree, as (key, signature over "hello", expected result).
+
+They were derived from the curve equations:
+
+- A valid signature.
+- R with a component of order 8, which only a cofactored verifier accepts.
+- R = identity, which libsodium rejects.
+- A key with a component of order 8, whose signatures pass cofactorless verification for one message
+  in eight.
+"""
 
 
 @pytest.mark.parametrize(("key", "signature", "genuine"), BORDER_CASES)
@@ -190,8 +201,8 @@ def test_honest_keys_are_keys() -> None:
 @pytest.mark.parametrize(
     "key",
     [
-        (2**255 - 19).to_bytes(32, "little"),  # y = p, another spelling of 0
-        (2**255 - 18).to_bytes(32, "little"),  # y = p + 1, another spelling of 1
+        (2**255 - 19).to_bytes(32, "little"),  # y = p, a non-canonical encoding of 0
+        (2**255 - 18).to_bytes(32, "little"),  # y = p + 1, a non-canonical encoding of 1
         b"\xff" * 32,
         (2).to_bytes(32, "little"),  # not on the curve
         bytes(31),

@@ -1,4 +1,4 @@
-"""Amounts as text: one spelling, exact, never rounded."""
+"""Tests that amounts are formatted canonically and parsed exactly, without rounding."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,6 @@
-"""What text is called printable never changes, whatever Python runs: members would else judge one name differently."""
+"""Tests that the set of printable characters is independent of the Python version, so that all
+validators agree on whether a name is valid.
+"""
 
 import re
 import sys
@@ -21,11 +23,15 @@ EVERY = [chr(point) for point in range(sys.maxunicode + 1)]
 BROWSER = Path(__file__).parents[4] / "js/src/printable.js"
 
 NEWEST = "\U0001fae9"
-"""A face with bags under its eyes: Unicode 16.0, so Python 3.14 prints it and 3.11 to 3.13 do not."""
+"""The emoji "face with bags under eyes" from Unicode 16.0. It is printable in Python 3.14 but not
+in 3.11 to 3.13.
+"""
 
 
 def test_whatever_the_running_python_prints_shows_here_too():
-    """So no ledger that stands becomes invalid. A Python later than 3.14 knows characters that the table never gets."""
+    """This keeps existing ledgers valid. Python versions after 3.14 add characters that the frozen
+    table will never include.
+    """
     missing = [each for each in EVERY if each.isprintable() and not is_printable(each)]
     if sys.version_info < (3, 15):
         assert missing == []
@@ -34,7 +40,9 @@ def test_whatever_the_running_python_prints_shows_here_too():
 
 
 def test_what_shows_here_and_not_in_the_running_python_is_younger_than_it():
-    """Unassigned there (Cn), and not a control, format or separating character."""
+    """Such characters must be unassigned (Cn) in the running Python, and never control, format or
+    separator characters.
+    """
     import unicodedata
 
     more = [each for each in EVERY if is_printable(each) and not each.isprintable()]

@@ -1,4 +1,4 @@
-"""Where there is a C compiler, nothing that has a compiled twin goes without it."""
+"""Tests that every C extension is built and used when a C compiler is available."""
 
 import shutil
 import sysconfig

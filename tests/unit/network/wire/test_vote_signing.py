@@ -1,4 +1,6 @@
-"""A signature for one purpose and place is worth nothing at another: the whole cross product."""
+"""Tests that a vote signature is valid for only one purpose and position, across all
+combinations.
+"""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -62,7 +64,9 @@ def test_every_difference_of_purpose_or_place_is_another_message() -> None:
 
 
 def test_no_message_is_the_beginning_of_another() -> None:
-    """Fixed lengths behind a tag that ends in zero: nothing can be cut or grown into something else."""
+    """Each message is a zero-terminated tag followed by fixed-length fields, so truncating or
+    extending it cannot produce another message.
+    """
     tags = {message[: message.index(b"\x00") + 1] for message in every_message()}
     assert len(tags) == len(MESSAGES)
     for one, other in itertools.permutations(tags, 2):
@@ -76,7 +80,7 @@ def test_every_message_has_its_published_length(name: str) -> None:
 
 
 def test_a_signature_is_good_for_its_own_message_and_for_no_other() -> None:
-    """One place each, and everything that differs from it in one point, checked with real signatures."""
+    """Use real signatures to compare each message with every variant that differs in one field."""
     key = vote_key(1)
     public = key.public_key().public_bytes_raw()
     places = []

@@ -1,4 +1,4 @@
-"""Modules with compiled twins, as they are where nothing was compiled."""
+"""Loads the pure Python fallbacks of modules that have C extensions."""
 
 import importlib.util
 import sys
@@ -8,7 +8,7 @@ import pytest
 
 
 def in_python(module: ModuleType, *twins: str) -> ModuleType:
-    """A second copy of the module, made as if its compiled twins were missing."""
+    """Import a separate copy of `module` as if the C extensions `twins` were missing."""
     spec = importlib.util.find_spec(module.__name__)
     assert spec is not None
     assert spec.loader is not None

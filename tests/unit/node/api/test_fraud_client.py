@@ -1,4 +1,6 @@
-"""A node asks for scores before payments are ordered. Whatever the service does, each payment is submitted once and nobody waits for long."""
+"""Tests for requesting fraud scores before ordering. However the service behaves, each payment is
+submitted once and with limited delay.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -45,7 +47,7 @@ def payment(asset: str = "USD") -> bytes:
 
 
 def rules(within_ms: int) -> SimpleNamespace:
-    """Every payment in dollars wants a score."""
+    """Return fake rules under which the USD test payment requires a score."""
     return SimpleNamespace(
         wanted=lambda bodies, _: {each: within_ms for each in bodies if each == payment()},
         speaker=lambda: SCORE.account,
@@ -53,7 +55,7 @@ def rules(within_ms: int) -> SimpleNamespace:
 
 
 class Node:
-    """Remembers what it was given."""
+    """A fake node that records its submissions."""
 
     has_room = True
 
@@ -83,7 +85,9 @@ Handler = Callable[[web.Request], Awaitable[web.Response]]
 async def submitted(
     handler: Handler, *bodies: bytes, node: Node | None = None, within_ms: int = 30_000
 ) -> list[tuple[Sequence[bytes], int | None]]:
-    """What the node was given, in order. By default, what a busy machine takes longer for is no failure."""
+    """Return the node's submissions in order. The default timeout is generous enough for a busy
+    machine.
+    """
     node = node or Node()
     app = web.Application()
     app.router.add_post(PATH, handler)
@@ -184,7 +188,9 @@ def test_a_payment_waits_for_its_score_as_long_as_the_rule_for_its_payer_says() 
 
 
 def test_no_score_is_asked_for_what_the_node_would_not_order() -> None:
-    """Each question counts for the payer's next payment: a stranger could make that one wait."""
+    """Each score request affects the payer's next score, so an attacker could otherwise get the
+    payer's next payment held.
+    """
     at = Scoring()
     found, own, repeat = rules_of(at), at.payment(), at.payment()
     at.ledger.play(repeat)
@@ -193,7 +199,7 @@ def test_no_score_is_asked_for_what_the_node_would_not_order() -> None:
     bodies = [*map(encode, (own, repeat, late, replace(own, **SIGNED), replace(own, witnesses=())))]
     assert list(found.wanted(bodies, bank)) == bodies[:1]
     assert found.wanted(bodies, bank + 1) == {}
-    assert found.wanted([encode(replace(repeat, amount_minor=6))], bank)  # ids become free again
+    assert found.wanted([encode(replace(repeat, amount_minor=6))], bank)  # ids can be reused later
 
 
 async def test_an_answer_that_comes_in_pieces_is_read_whole() -> None:
@@ -266,7 +272,8 @@ async def test_a_score_that_does_not_stand_on_the_ledger_is_missing_and_the_log_
 
 async def test_a_fault_of_any_kind_does_not_reach_the_payment(monkeypatch) -> None:
     def mistyped(*_: object, **__: object) -> None:
-        raise UnicodeError("label empty or too long")  # as a host's name with two dots gives
+        # raised for a hostname with two consecutive dots
+        raise UnicodeError("label empty or too long")
 
     monkeypatch.setattr("aiohttp.ClientSession.post", mistyped)
     assert await submitted(says, payment()) == [((payment(),), 2)]

@@ -1,4 +1,6 @@
-"""The description is made from the same table and models that serve, so it cannot say something else."""
+"""Tests for the OpenAPI document, which is generated from the same routes and models that serve the
+API.
+"""
 
 import json
 import re

@@ -1,4 +1,6 @@
-"""The log says once for whom a node waits, and once that it goes on."""
+"""Tests that a node logs each stall once, with the validators it is waiting on, and logs once more
+when progress resumes.
+"""
 
 import structlog
 
@@ -23,7 +25,7 @@ def waiting(ms: int, *members: int) -> WhyStalledResponse:
 def test_each_thing_that_a_node_waits_for_is_told_once() -> None:
     seen = [
         waiting(0),
-        waiting(2_000, 3),  # a leader that is being replaced
+        waiting(2_000, 3),  # a leader change in progress
         waiting(6_000, 3),
         waiting(11_000, 3),
         waiting(16_000, 2, 3),

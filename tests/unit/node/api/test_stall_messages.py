@@ -1,4 +1,4 @@
-"""A stall is told as a person would tell it."""
+"""Tests for the human-readable descriptions of consensus stalls."""
 
 import pytest
 

@@ -1,7 +1,9 @@
-"""Whole replicas on a bench: instant disks, instant checks, instant wires, and a clock that stands until it is moved.
+"""A test network of full replicas with instant disks, signature checks and message delivery, and a
+manual clock.
 
-A test hears what leaves (`sent`), cuts wires (`cut`), holds a node's disk back (`Box.held`), crashes and restarts, and speaks as
-any member with its vote key. Faults at random are the simulator's business (`tests/sim`); here each is placed by hand.
+A test can inspect outgoing messages (`sent`), cut connections (`cut`), delay a node's disk writes
+(`Box.held`), crash and restart nodes, and sign messages as any validator. Tests inject each fault
+explicitly. Random faults are covered by the simulator in `tests/sim`.
 """
 
 from collections import deque
@@ -53,14 +55,14 @@ from tests.sim.plan import EPOCH_MS, Plan, plan_of
 from tests.sim.workload import genesis_of
 
 STEADY = Parameters(idle_block_ms=60_000, view_timeout_ms=600, max_validity_ms=600_000)
-"""No empty blocks while a test looks."""
+"""Parameters with a long idle interval, so that no empty blocks appear during a test."""
 
 MakeReplica = Callable[..., Replica]
 
 
 @dataclass(slots=True)
 class Box:
-    """One node: a replica, its disk, and what it has said."""
+    """One test node: its replica, its disk and its output."""
 
     node: NodeId
     store: MemoryStore
@@ -68,9 +70,9 @@ class Box:
     replica: Replica | None = None
     life: int = 0
     held: list[tuple[DiskBatch, tuple[Outgoing, ...]]] | None = None
-    """Batches that wait for the disk; None: the disk is instant."""
+    """Delayed disk batches, or None if writes complete immediately."""
     checks_held: list[CheckBodies] | None = None
-    """Bodies that wait for the verifier; None: it is instant."""
+    """Delayed signature checks, or None if checks complete immediately."""
     deadline_ms: int | None = None
     halted: str | None = None
     trace: list[TraceEvent] = field(default_factory=list)
@@ -86,7 +88,9 @@ class Box:
 
 
 class Lab:
-    """Members 0 … n-1 of a network with three banks; bank b's root account has key b."""
+    """A test network of validators 0 to n-1 and three banks. The root account of bank b uses key
+    b.
+    """
 
     def __init__(
         self,
@@ -114,7 +118,7 @@ class Lab:
             self.start(node)
         self.settle()
 
-    # -- life ----------------------------------------------------------------------------------------------------------
+    # -- starting and stopping --
 
     def box(self, node: int) -> Box:
         return self.boxes[NodeId(node)]
@@ -134,7 +138,7 @@ class Lab:
                 self.post(other, PeerUp(box.node))
 
     def crash(self, node: int) -> None:
-        """Everything that is not durable is gone."""
+        """Crash the node, discarding all state that is not durable."""
         box = self.box(node)
         box.replica, box.life = None, box.life + 1
         box.held = None if box.held is None else []
@@ -150,7 +154,7 @@ class Lab:
         self.queue.append((box, box.life, event))
 
     def settle(self, steps: int = 20_000) -> None:
-        """Until nothing is on its way any more."""
+        """Process events until the queue is empty."""
         while self.queue:
             steps -= 1
             if not steps:
@@ -160,12 +164,12 @@ class Lab:
                 self._carry_out(box, box.core.handle(event, self.now_ms))
 
     def hear(self, node: int, event: Event) -> None:
-        """One event, and all that comes of it."""
+        """Deliver one event to `node` and process all resulting events."""
         self.post(self.box(node), event)
         self.settle()
 
     def pass_time(self, for_ms: int) -> None:
-        """Ticks where they are wanted, until the clock has moved on so far."""
+        """Advance the clock by `for_ms`, sending a tick at each node's deadlines."""
         end_ms = self.now_ms + for_ms
         while True:
             wanted = [box.deadline_ms for box in self.boxes.values() if box.replica is not None and box.deadline_ms is not None]  # fmt: skip
@@ -204,7 +208,7 @@ class Lab:
         self.post(box, Persisted(batch.token))
 
     def disk_goes_on(self, node: int) -> None:
-        """Write what was held back, in order."""
+        """Complete the node's delayed disk writes in order."""
         box = self.box(node)
         held, box.held = box.held or [], None
         for batch, after in held:
@@ -212,7 +216,7 @@ class Lab:
         self.settle()
 
     def checks_go_on(self, node: int, newest_first: bool = False) -> None:
-        """Answer the checks that were held back."""
+        """Complete the node's delayed signature checks."""
         box = self.box(node)
         held, box.checks_held = box.checks_held or [], None
         for check in held[::-1] if newest_first else held:
@@ -244,28 +248,30 @@ class Lab:
             case Halt(sentence):
                 box.halted = sentence
 
-    # -- what a test says ----------------------------------------------------------------------------------------------
+    # -- test inputs --
 
     def submit(self, node: int, *raws: bytes, wait: Wait = Wait.FINAL, participant: int | None = None) -> int:  # fmt: skip
-        """Hand in transactions; the token of the submission."""
+        """Submit transactions to `node` and return the submission's token."""
         self._count += 1
         bank = None if participant is None else ParticipantId(participant)
         self.hear(node, Submit(self._count, raws, wait, bank))
         return self._count
 
     def answer(self, node: int, raw: bytes, wait: Wait = Wait.FINAL) -> Answer:
-        """Hand in one and take its answer, which must have come."""
+        """Submit one transaction and return its response, which must be available immediately."""
         return self.told[self.submit(node, raw, wait=wait)][0]
 
     def say(self, sender: int, to: int, message: Message) -> None:
-        """A consensus message as this member's connection brings it."""
+        """Deliver a consensus message as if it arrived on the connection from `sender`."""
         self.frame(sender, to, Channel.CONSENSUS, MESSAGE.encode(message))
 
     def say_bodies(self, sender: int, to: int, message: BodyMessage) -> None:
         self.frame(sender, to, Channel.BODIES, BODY_MESSAGE.encode(message))
 
     def say_catch_up(self, sender: int, to: int, message: CatchUpMessage, asked: bool = True) -> None:  # fmt: skip
-        """`asked`: blocks come in answer to a question, else out of the blue."""
+        """Deliver a catch-up message. Blocks arrive as a response if `asked` is True, and
+        unsolicited otherwise.
+        """
         if asked and isinstance(message, Blocks):
             self.core(to).catch_up.owing.add(NodeId(sender))
         self.frame(sender, to, Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(message))
@@ -312,7 +318,7 @@ class Lab:
     def sign(self, draft: Transaction, *keys: int) -> bytes:
         return self.purse.sign(draft, *keys)
 
-    # -- what a test asks ----------------------------------------------------------------------------------------------
+    # -- inspection --
 
     def heights(self) -> list[int]:
         return [box.core.ledger.height for box in self.boxes.values() if box.replica is not None]
@@ -323,7 +329,7 @@ class Lab:
 
 
 def plan_for(members: int, parameters: Parameters) -> Plan:
-    """Only the size and the parameters matter here."""
+    """Return a simulator plan in which only the network size and parameters are relevant."""
     return replace(plan_of(1), members=members, parameters=parameters)
 
 

@@ -1,4 +1,4 @@
-"""Certified accounts: found by the whole account and by nothing else."""
+"""Tests for the cache of certified accounts, which looks up accounts only by their full id."""
 
 from random import Random
 
@@ -49,7 +49,7 @@ def test_busy_accounts_stay_while_others_pass(monkeypatch: pytest.MonkeyPatch) -
     for number, name in enumerate(names[1:], 1):
         accounts.update({name: opened(number, 0)})
     assert accounts.get(names[0]) == opened(0, 2)
-    assert accounts.get(names[1]) is None  # forgotten, and here there are no rows
+    assert accounts.get(names[1]) is None  # evicted, and this test has no stored rows
 
 
 def test_no_older_version_comes_back_when_a_newer_one_is_forgotten(

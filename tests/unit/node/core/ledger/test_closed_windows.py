@@ -1,4 +1,6 @@
-"""Closed windows are on the disk and in the state's root. Memory holds nothing else of them, however long a node runs."""
+"""Tests that closed expiry windows are kept only on disk and in the state root, so they do not
+accumulate in memory.
+"""
 
 from msgspec.structs import replace
 

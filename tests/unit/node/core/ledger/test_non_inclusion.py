@@ -1,4 +1,6 @@
-"""Windows close alike on every member, through restarts, catch-up and blocks in flight; then absence is proven from the rows."""
+"""Tests that expiry windows close identically on all validators, across restarts, catch-up and
+pending blocks, and that non-inclusion proofs can be built from storage.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -28,12 +30,12 @@ from tests.unit.node.core.lab import STEADY, Lab
 
 WINDOW_MS = 5_000
 SHARE = 3
-"""Leaves that a block hashes, and transactions that it may order."""
+"""The number of leaves hashed per block, which is also the block's transaction limit."""
 
 
 @pytest.fixture
 def lab(monkeypatch: pytest.MonkeyPatch) -> Lab:
-    """Idle blocks each second, so that windows move on."""
+    """Return a network that produces an idle block every second, so that windows advance."""
     lab = Lab(
         parameters=replace(
             STEADY, window_ms=WINDOW_MS, idle_block_ms=1_000, block_transactions_max=SHARE
@@ -53,7 +55,7 @@ def start_of(transaction: Transfer) -> int:
 
 
 def prove(lab: Lab, lost: Transfer, node: int = 0) -> Absence:
-    """What this node shows, verified."""
+    """Fetch the non-inclusion proof for `lost` from `node` and verify it."""
     digest = verifier.Verifier(lab.genesis).digest(lost)
     reader = lab.core(node).reader
     proof = reader.absence(lost.account, lost.id, digest, lost.valid_until_ms)()
@@ -79,7 +81,7 @@ def test_a_payment_that_nobody_ordered_is_proven_absent_once_its_window_is_close
     lost = lab.transfer()
     paid = lab.transfer(valid_until_ms=lost.valid_until_ms)
     lab.answer(0, lab.sign(paid, 0))
-    assert why_not(lab, lost) is RejectReason.NOT_FOUND  # it may still be ordered
+    assert why_not(lab, lost) is RejectReason.NOT_FOUND  # the payment can still be ordered
     lab.pass_time(60_000 + 2 * WINDOW_MS)
     for node in range(4):
         assert prove(lab, lost, node).proof.window is not None
@@ -100,7 +102,7 @@ def test_a_stolen_copy_under_other_keys_hides_nothing(lab: Lab) -> None:
     layer = ledger.execute(ledger.link, ledger.time_ms, NodeId(0), [copy])
     assert (
         len(layer.changes.rejected_without_id) == 1
-    )  # admission refuses it early; a hostile leader orders it
+    )  # admission would refuse it, but a malicious leader can order it
     again = copied(lab)
     follow(again, [[copy]])
     close(again, lost.valid_until_ms + 2 * WINDOW_MS)
@@ -111,14 +113,16 @@ def test_a_stolen_copy_under_other_keys_hides_nothing(lab: Lab) -> None:
 
 
 def test_many_windows_that_an_outage_closes_at_once_are_worked_through(lab: Lab) -> None:
-    """Seven windows hold more than one block may hash; each lost payment gets its proof in the end."""
+    """Seven windows contain more leaves than one block can hash. Each lost payment eventually gets
+    its proof.
+    """
     lost = []
     for at in range(7):
         until_ms = lab.now_ms + 30_000 + at * WINDOW_MS
         lost.append(lab.transfer(valid_until_ms=until_ms))
         lab.submit(0, *[lab.pay(valid_until_ms=until_ms) for _ in range(SHARE - 1)])
     lab.settle()
-    lab.now_ms += 500_000  # nobody is there
+    lab.now_ms += 500_000  # simulate an outage
     lab.pass_time(1_000)
     behind = mark(lab)
     assert behind.oldest_ms < behind.current_ms
@@ -163,11 +167,11 @@ def test_a_member_that_was_away_closes_the_same_windows_when_it_catches_up(lab: 
     assert prove(lab, lost, 3).proof.window == prove(lab, lost, 0).proof.window
 
 
-# -- blocks in flight --
+# -- pending blocks --
 
 
 def copied(lab: Lab) -> Ledger:
-    """Node 0's ledger, once more."""
+    """Return a copy of node 0's ledger."""
     return Ledger(lab.genesis, MemoryStore(lab.box(0).store.snapshot()))
 
 
@@ -177,7 +181,7 @@ def bodies_of(lab: Lab, *raws: bytes) -> list[CheckedBody]:
 
 
 def follow(ledger: Ledger, blocks: list[list[CheckedBody]], at_ms: int | None = None) -> None:
-    """Blocks that become final one after the other."""
+    """Execute and finalize `blocks` in order."""
     for bodies in blocks:
         time_ms = ledger.time_ms if at_ms is None else at_ms
         layer = ledger.execute(ledger.link, time_ms, NodeId(0), bodies)
@@ -185,7 +189,7 @@ def follow(ledger: Ledger, blocks: list[list[CheckedBody]], at_ms: int | None = 
 
 
 def close(ledger: Ledger, at_ms: int) -> None:
-    """Empty blocks of this time until nothing is left to close."""
+    """Finalize empty blocks at time `at_ms` until all due windows are closed."""
     while True:
         follow(ledger, [[]], at_ms)
         now = WINDOWS_MARK.decode(ledger.state.record(WINDOWS_KEY) or b"")
@@ -194,14 +198,18 @@ def close(ledger: Ledger, at_ms: int) -> None:
 
 
 def test_entries_of_blocks_that_are_not_final_close_their_window_to_the_same_root(lab: Lab) -> None:
-    """Nothing of the window is certified yet when its first leaves are hashed: it hangs on layers, and each path has its own."""
+    """Hashing starts before any entry of the window is certified. The entries are in pending
+    layers, and each branch has its own.
+    """
     until_ms = lab.now_ms + 2_000
     blocks = [bodies_of(lab, *[lab.pay(valid_until_ms=until_ms) for _ in range(SHARE)]) for _ in range(3)]  # fmt: skip
     late_ms = window_start(until_ms, WINDOW_MS) + WINDOW_MS
     times = [*[lab.now_ms] * 3, *[late_ms] * 5]
 
     def links(final_after: int) -> list[bytes]:
-        """The chain of links; `final_after`: how many blocks stay in flight above the certified state."""
+        """Return the block hashes of a run that keeps `final_after` blocks pending above the
+        certified state.
+        """
         ledger, made = copied(lab), []
         parent = ledger.link
         for time_ms, bodies in zip(times, [*blocks, *[[]] * 5], strict=True):

@@ -1,4 +1,4 @@
-"""Refuted: that a state which is forgotten from memory is read back as it was last written."""
+"""Regression test that an account evicted from the cache is reloaded with its latest value."""
 
 import pytest
 
@@ -9,8 +9,11 @@ from tests.unit.node.core.lab import Lab
 def test_an_account_forgotten_within_a_step_is_read_as_that_step_left_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A run of blocks becomes final in one step. With more accounts than memory holds, one that an earlier block of the run
-    changed may be forgotten before a later one reads it: the store still has its old balance."""
+    """Several blocks become final in one step and touch more accounts than the cache holds.
+
+    An account that one block changed may be evicted before a later block reads it, while the store
+    still has its old balance.
+    """
     monkeypatch.setattr(accounts, "BUSY_MAX", 1)
     monkeypatch.setattr(accounts, "LATELY_MAX", 1)
     lab = Lab()

@@ -1,4 +1,6 @@
-"""An id that is free again is used again: by members that saw both payments, and by one that learns of both at once."""
+"""Tests for reusing an expired idempotency key, on validators that process the two payments
+separately and on one that catches up on both together.
+"""
 
 from msgspec.structs import replace
 
@@ -14,7 +16,7 @@ SHORT = replace(STEADY, max_validity_ms=70_000)
 
 
 def paid(lab: Lab, payment: Transfer) -> str:
-    """What becomes of it: a reason's code, or nothing when it settles."""
+    """Submit the payment and return its reason code, or an empty string if it settles."""
     answer = lab.answer(0, lab.sign(payment, 0))
     assert answer.state == "final"
     record = lab.core(0).ledger.block(answer.height)

@@ -1,4 +1,6 @@
-"""A ledger of level 2: its receipts commit to what the AML rules saw, and its nodes have the findings beside them."""
+"""Tests for protocol level 2, where receipts commit to the AML findings and nodes store the
+findings separately.
+"""
 
 from functools import cache
 
@@ -30,7 +32,11 @@ from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, ROLLING_MINOR,
 
 @cache
 def raised() -> Town:
-    """Heights 1 to 3: two accounts and their money, at level 1. 4: a payment. 5: the raise. 6: two payments, of which a rule stops one."""
+    """Return a ledger that was upgraded to protocol level 2.
+
+    Heights 1 to 3 open and fund two accounts at level 1. Height 4 has a payment, and height 5 the
+    upgrade. Height 6 has two payments, one of which an AML rule rejects.
+    """
     town = Town(replace(town_genesis(), governor=CENTRAL))
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(town.issues(alice, 30_000_00))

@@ -1,6 +1,7 @@
-"""Bad input on the peer wire: everything that the HTTP edge refuses, handed on by a hostile member as if a client had sent it.
+"""Tests in which a malicious validator forwards transactions that the HTTP API would refuse.
 
-Nothing of it is kept, signed for or ordered; what only the ledger can judge gets its receipt; no node is disturbed.
+No such transaction is stored, acknowledged or ordered. A transaction that only the ledger can
+evaluate gets a receipt. All nodes keep working.
 """
 
 from typing import cast
@@ -44,7 +45,7 @@ def lab() -> Lab:
 
 
 def target(lab: Lab) -> Target:
-    """The table's target without an HTTP edge: here bytes go over the peer wire."""
+    """Return a `Target` without an HTTP endpoint, because these tests use the peer protocol."""
     return Target(
         edge=cast(Edge, None),
         token="",
@@ -73,7 +74,7 @@ def held_by(lab: Lab, node: int) -> list[bytes]:
 
 
 def disturbs_nobody(lab: Lab, height: int = 2) -> None:
-    """Nobody halted, everybody stands where everybody stood, and the next payment settles."""
+    """Assert that no node halted, all nodes are at `height`, and the next payment settles."""
     lab.pass_time(300)
     assert [box.halted for box in lab.boxes.values()] == [None] * 4
     assert lab.heights() == [height] * 4
@@ -92,7 +93,8 @@ def test_what_no_honest_member_hands_on_is_dropped_whole(lab: Lab, name: str) ->
         lab.frame(HOSTILE, 1, Channel.BODIES, payload)
     core = lab.core(1)
     assert body_id(case.raw) not in core.pool
-    if case.codes != ("PAST_DEADLINE",):  # a batch may be late: what has expired is accounted for
+    # a batch can arrive late, so expired entries are tolerated
+    if case.codes != ("PAST_DEADLINE",):
         assert held_by(lab, 1) == [], "nobody signs for a batch with a bad transaction in it"
     verdict = lab.bodies.check(case.raw)
     if "PAST_DEADLINE" not in case.codes and "TOO_FAR_DEADLINE" not in case.codes:
@@ -124,7 +126,9 @@ def test_a_deadline_years_ahead_is_not_kept_and_nobody_signs_for_it(lab: Lab) ->
 
 
 def test_a_deadline_slightly_too_far_waits_aside_and_is_ordered_in_its_time(lab: Lab) -> None:
-    """Clocks differ: what one honest node admits may be early for another, which must neither drop nor spin."""
+    """Because of clock skew, a transaction that one honest node admits may be too early for
+    another. That node must neither drop it nor busy-loop.
+    """
     validity_ms = lab.genesis.parameters.max_validity_ms
     raw = lab.pay(valid_until_ms=lab.core(0).ledger.time_ms + validity_ms + 400)
     for node in (0, 1, 2):
@@ -146,7 +150,7 @@ def settled(lab: Lab, raw: bytes) -> bool:
 
 
 def outcome_of(lab: Lab, raw: bytes) -> Outcome | None:
-    """The outcome of a transaction that was ordered, wherever it is."""
+    """Search all blocks for the transaction and return its outcome, or None."""
     ledger = lab.core(2).ledger
     for height in range(1, ledger.height + 1):
         record = ledger.block(height)
@@ -176,7 +180,9 @@ def test_an_unknown_account_gets_a_receipt_and_its_id_is_not_taken(lab: Lab) -> 
 
 
 def test_a_strangers_signature_burns_neither_the_digest_nor_the_id(lab: Lab) -> None:
-    """A hostile member wraps a message that it has seen in a key of its own, and is ordered first."""
+    """A malicious validator re-signs a transaction with its own key, and that copy is ordered
+    first.
+    """
     draft = lab.transfer()
     stolen, own = lab.sign(draft, 99), lab.sign(draft, 0)
     everybody_hears(lab, stolen)
@@ -186,7 +192,7 @@ def test_a_strangers_signature_burns_neither_the_digest_nor_the_id(lab: Lab) -> 
 
 
 def test_a_strangers_payment_under_the_same_id_takes_it_from_nobody(lab: Lab) -> None:
-    """He has seen the id, and orders a cent of his own under it first."""
+    """An attacker who has seen the id first orders their own one-cent payment with it."""
     lab.answer(0, lab.pay(0, 2))
     draft = lab.transfer()
     first, own = lab.pay(2, 1, 1, id=draft.id), lab.sign(draft, 0)
@@ -263,7 +269,9 @@ def test_frames_that_are_none_are_counted_against_their_sender(lab: Lab, payload
 
 
 def test_a_false_acknowledgement_accepts_nothing(lab: Lab) -> None:
-    """A signature over another batch, one of nobody, and one that was said twice: the client is told of f+1 real ones."""
+    """Acknowledgements for another batch, with an invalid signature, or sent twice do not count.
+    Acceptance requires f+1 valid ones.
+    """
     lab.cut = {(a, b) for a in range(4) for b in range(4) if a != b}
     raw = lab.pay()
     token = lab.submit(1, raw, wait=Wait.ACCEPTED)
@@ -288,7 +296,9 @@ def held(lab: Lab, digest: bytes) -> bytes:
 
 
 def test_the_encodings_of_this_file_are_the_real_ones(lab: Lab) -> None:
-    """The oversized frame above is built by hand: with a body at the bound it is taken."""
+    """The oversized frame above is built manually. The same construction is accepted with a body
+    exactly at the limit.
+    """
     raw = bytes(bounds.TRANSACTION_BYTES_MAX)
     payload = b"\x93\x01\x91\xc5" + len(raw).to_bytes(2, "big") + raw + b"\xc3"
     assert BODY_MESSAGE.encode(Forward((raw,))) == payload

@@ -1,4 +1,6 @@
-"""Who waits for what: one answer per submission, when everything in it is where the client wants it, or refused."""
+"""Tests that each submission gets one response, once all of its transactions have reached the
+requested stage or have been refused.
+"""
 
 import pytest
 
@@ -106,7 +108,7 @@ def test_a_stranger_token_is_of_no_consequence() -> None:
 
 
 def test_it_is_known_whether_anybody_waits_for_acceptance() -> None:
-    """Signatures of holders are checked only then."""
+    """Acknowledgement signatures are verified only while a client is waiting for acceptance."""
     submissions = waiting(Wait.ACCEPTED, A)
     submissions.begin(2, Wait.FINAL, (B,))
     assert submissions.accept_waiters == 1
@@ -140,7 +142,7 @@ def test_a_block_answers_each_client_at_the_place_of_its_transaction() -> None:
 
 
 def test_who_was_not_let_wait_does_not_hear_that_a_payment_is_here() -> None:
-    """Another bank's client hands in the same bytes and gives up before they are checked."""
+    """Another bank's client submits the same bytes and gives up before they are verified."""
     submissions = waiting(Wait.FINAL, A)
     submissions.begin(2, Wait.FINAL, (A,))
     submissions.received([A])

@@ -1,4 +1,6 @@
-"""A kind that has its format and no contract yet is refused before it is ordered, with a sentence."""
+"""Tests that a transaction type that the current protocol level does not support is refused before
+ordering, with an explanation.
+"""
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment

@@ -1,4 +1,6 @@
-"""The pool: bounded, fair between banks, one digest at a time in a block, and rid of everything in its time."""
+"""Tests for the mempool: size limits, fairness between banks, at most one transaction per digest in
+a block, and expiry.
+"""
 
 import pytest
 from hypothesis import given
@@ -24,7 +26,7 @@ from tests.unit.node.core.lab import Lab
 ME, PEER = NodeId(0), NodeId(1)
 LAB = Lab(members=1)
 WORK = work_of(LAB.transfer()) + 10
-"""Of a payment with its one signature."""
+"""The execution cost of a payment with one signature."""
 
 
 def body(raw: bytes = b"", **changes: object) -> CheckedBody:
@@ -83,7 +85,9 @@ def test_a_banks_flood_does_not_starve_another_bank() -> None:
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=60), st.integers(1, 30))
 def test_every_bank_gets_its_share_of_every_block(banks: list[int], size: int) -> None:
-    """No bank gets less than an equal share while it has more waiting, up to one for the remainder."""
+    """A bank with pending transactions gets at least an equal share of the block, give or take one
+    for rounding.
+    """
     pool = Mempool(ME)
     for number, bank in enumerate(banks):
         pool.add(PendingTransaction(PREPARED[number], bank, ME, b""))
@@ -183,7 +187,7 @@ def test_a_node_above_its_bound_says_overloaded_and_one_at_it_takes_one_more() -
     assert [None if each is None or each.reason is None else each.reason.code for each in both] == [None, "OVERLOADED"]  # fmt: skip
 
 
-# -- time --------------------------------------------------------------------------------------------------------------
+# -- expiry --
 
 
 def test_at_its_deadline_a_transaction_waits_and_a_millisecond_later_it_is_gone() -> None:
@@ -196,7 +200,7 @@ def test_at_its_deadline_a_transaction_waits_and_a_millisecond_later_it_is_gone(
 
 
 def leaves(pool: Mempool, at_ms: int) -> int:
-    """How many are past their deadline then, and gone."""
+    """Remove the transactions that have expired by `at_ms` and return their count."""
     return len(pool.remove(pool.expired(at_ms)))
 
 
@@ -208,7 +212,9 @@ def test_deadlines_in_one_second_end_one_by_one() -> None:
 
 
 def test_the_first_look_finds_all_that_is_overdue() -> None:
-    """After a restart the pool has never been swept, and its transactions may be long past their deadline."""
+    """After a restart, the mempool has not been swept yet, and its transactions may be long past
+    their deadlines.
+    """
     pool = Mempool(ME)
     for until_ms in (1_000, 5_000_000, 9_999_999):
         pool.add(waiting(valid_until_ms=until_ms))

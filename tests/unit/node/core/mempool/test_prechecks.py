@@ -1,4 +1,6 @@
-"""A payment waits under its bank, whatever became of its account's keys since it came in."""
+"""Tests that a pending payment is queued under its bank even if the account's keys change after it
+arrives.
+"""
 
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import NodeId, ParticipantId
@@ -13,7 +15,7 @@ OLD, NEW, BANK = 1, 41, 1
 
 
 def waits(lab: Lab, draft: Transaction, key: int, bank: int) -> PendingTransaction:
-    """Member 3 has it, and filed it under `bank`; it does not lead, and nobody else knows of it."""
+    """Queue a transaction under `bank` on validator 3 only, which is not the leader."""
     body = lab.bodies.check(lab.sign(draft, key))
     assert isinstance(body, CheckedBody)
     found = PendingTransaction(body, bank, NodeId(2), b"")

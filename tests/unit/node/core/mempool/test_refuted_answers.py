@@ -1,4 +1,4 @@
-"""Refuted: that whoever asks how far a payment has come is answered as soon as this node can tell."""
+"""Regression tests that a node reports a payment's status as soon as it can determine it."""
 
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import ClientGone, Wait
@@ -11,7 +11,7 @@ def rows(lab: Lab, node: int) -> int:
 
 
 def test_what_another_member_handed_us_is_received_here_too() -> None:
-    """A client that is unsure of its node asks another, which has held the payment for long."""
+    """A client retries on a second node, which already received the payment from a peer."""
     lab = Lab(running=(1, 2))
     raw = lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)
@@ -38,7 +38,9 @@ def test_a_client_that_leaves_is_told_that_the_disk_holds_its_payment() -> None:
 
 
 def test_a_node_that_was_handed_a_payment_has_it_accepted_for_its_own_client() -> None:
-    """The entry node is dead. Without a quorum nothing becomes final, but f+1 members can still say that they hold it."""
+    """The entry node is down. Nothing becomes final without a quorum, but f+1 validators can still
+    acknowledge the payment.
+    """
     lab = Lab(running=(1, 2, 3))
     lab.cut = {(1, 3)}
     raws = [lab.pay() for _ in range(3)]
@@ -60,7 +62,7 @@ def test_a_node_that_was_handed_a_payment_has_it_accepted_for_its_own_client() -
 
 
 def test_a_payment_moves_to_its_own_batch_of_the_same_name_without_leaving_its_row_behind() -> None:
-    """A batch of one has the same digest whoever makes it."""
+    """A batch with one transaction has the same digest on every node."""
     lab = Lab(running=(1, 2))
     raw = lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)
@@ -79,7 +81,9 @@ def test_a_payment_moves_to_its_own_batch_of_the_same_name_without_leaving_its_r
 
 
 def test_a_strangers_bytes_do_not_hide_a_payment_that_waits() -> None:
-    """The same account and id under a wrong key is refused; the genuine payment still waits."""
+    """A copy with the same account and id but a wrong key is refused. The real payment stays
+    pending.
+    """
     lab = Lab(running=(1,))
     draft = lab.transfer()
     key = draft.account + draft.id

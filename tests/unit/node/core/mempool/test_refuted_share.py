@@ -1,4 +1,6 @@
-"""A member cannot fill another bank's turn with transactions that only bear its name."""
+"""Regression tests that a validator cannot use up another bank's share of a block with forged
+transactions.
+"""
 
 from msgspec.structs import replace
 
@@ -7,8 +9,9 @@ from tests.unit.node.core.lab import STEADY, Lab
 
 
 def test_forged_payments_of_a_bank_wait_in_the_strangers_turn_not_in_the_banks() -> None:
-    """Hostile member 3 forwards payments of bank 0 that a stranger signed: they may be ordered, to be rejected, but bank 0's own
-    payment comes with the next block."""
+    """Malicious validator 3 forwards payments from bank 0 signed with a wrong key. They may be
+    ordered and rejected, but bank 0's real payment must be in the next block.
+    """
     lab = Lab(parameters=replace(STEADY, block_transactions_max=10), running=(0, 1, 2))
     lab.answer(1, lab.issue(0))
     forged = [lab.sign(lab.transfer(0, 1), 99) for _ in range(200)]
@@ -32,7 +35,9 @@ def test_forged_payments_of_a_bank_wait_in_the_strangers_turn_not_in_the_banks()
 
 
 def test_forged_copies_of_one_payment_do_not_hold_it_up() -> None:
-    """A client handed its payment to hostile member 3, which gives everybody copies under other keys; the client tries another."""
+    """A client submits to malicious validator 3, which broadcasts copies signed with other keys.
+    The client then retries on another node.
+    """
     lab = Lab(parameters=replace(STEADY, block_transactions_max=10), running=(0, 1, 2))
     lab.answer(1, lab.issue(0))
     draft = lab.transfer(0, 1)
