@@ -78,10 +78,12 @@ def _operation(route: Route, about: About) -> dict[str, Any]:
         operation["description"] = f"Requires the scope {names}{payer * route.for_payer}."
         operation["security"] = [{"bearer": []}, {"certificate": []}]
     if route.request is not None:
-        content: dict[str, Any] = {"application/json": {"schema": _ref(route.request)}}
-        if route.msgpack_request:
-            binary = {"type": "string", "format": "binary", "description": route.msgpack_request}
-            content[_MSGPACK] = {"schema": binary}
+        # Released documents list msgpack for every request body, so it stays in the document.
+        described = route.msgpack_request or "Not supported by this route; send JSON."
+        content: dict[str, Any] = {
+            "application/json": {"schema": _ref(route.request)},
+            _MSGPACK: {"schema": {"type": "string", "format": "binary", "description": described}},
+        }
         operation["requestBody"] = {"required": True, "content": content}
     return operation
 
