@@ -2,14 +2,13 @@
 certificate.
 """
 
-import http.client
 import re
-import ssl
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from tallystick.common.address import HostPort
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.bounds import BODY_BYTES_MAX
 from tallystick.services.books.config import load_config as load_books
@@ -52,33 +51,23 @@ def send(config: IsoConfig, file: Path) -> Said:
             f"{file} is larger than {BODY_BYTES_MAX >> 20} MB; put it in "
             f"{config.folder / 'in'} instead"
         )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the certificate is pinned
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.load_verify_locations(load_books(config.books).tls_certificate)
+    context = pinned_tls_context(load_books(config.books).tls_certificate)
     address = HostPort.parse(config.listen)
     seconds = config.answer_s + MARGIN_S
-    connection = http.client.HTTPSConnection(
-        address.host, address.port, timeout=seconds, context=context
-    )
     try:
-        headers = {
-            "Authorization": f"Bearer {read_secret_text(config.token)}",
-            "Content-Type": "application/xml",
-        }
-        connection.request("POST", "/v1/iso20022", content, headers)
-        answer = connection.getresponse()
-        text = answer.read().decode()
+        token = read_secret_text(config.token)
+        client = HttpsClient(address.host, address.port, context, seconds, token)
+        status, body = client.request(
+            "POST", "/v1/iso20022", content, {"Content-Type": "application/xml"}
+        )
     except WalletError as error:
         raise OperationalError(str(error)) from None
-    except (OSError, http.client.HTTPException) as error:
+    except OSError as error:
         raise OperationalError(
             f"no response from the gateway at {config.listen} ({error}); it is safe to resend "
             "the file, which is paid at most once"
         ) from None
-    finally:
-        connection.close()
-    if answer.status not in (200, 422):
-        raise OperationalError(f"the gateway returned HTTP {answer.status}: {text[:500]}")
-    return Said(text, answer.status == 200)
+    text = body.decode()
+    if status not in (200, 422):
+        raise OperationalError(f"the gateway returned HTTP {status}: {text[:500]}")
+    return Said(text, status == 200)
