@@ -1,4 +1,6 @@
-"""A lab in which some members run an older release, which does not know that a ledger can have levels."""
+"""A test network in which some validators run an older release that does not support protocol
+levels.
+"""
 
 from collections.abc import Iterable
 
@@ -23,11 +25,13 @@ from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.lab import STEADY, Box, Lab
 
 BUSY: Parameters = changed(STEADY, idle_block_ms=1_000, view_timeout_ms=1_000)
-"""With empty blocks, as networks have them."""
+"""Parameters that produce idle blocks, as in a real network."""
 
 
 class Levels(Lab):
-    """Bank 0 governs. Members in `old` take a raise for garbage, and refuse to start on a ledger that was raised."""
+    """A test network for protocol upgrades, governed by bank 0. Validators in `old` treat an
+    upgrade as malformed and refuse to start on an upgraded ledger.
+    """
 
     def __init__(
         self,
@@ -59,15 +63,17 @@ class Levels(Lab):
         return self.post(box, BodiesChecked(check.token, verdicts))
 
     def _of_old(self, raw: bytes) -> BodyVerdict:
-        """What release 0.1.0 makes of a transaction: its kind is the second byte."""
+        """Check a transaction as release 0.1.0 would. The second byte is the transaction type."""
         if raw[1] > 6:
             return BadBody(body_id(raw), RejectReason.MALFORMED, "unknown kind")
         return self.bodies.check(raw)
 
-    # -- raising -------------------------------------------------------------------------------------------------------
+    # -- protocol upgrades --
 
     def raises(self, *ready: int, valid_for_ms: int = 600_000, level: int = 2) -> bytes:
-        """A raise to this level for which these members are ready; none are named: all."""
+        """Build an upgrade to protocol level `level` with readiness statements from `ready`, or
+        from all validators by default.
+        """
         meaning, until_ms = level_digest(LEVELS[level]), self.now_ms + 600_000
         said = ready_message(self.purse.chain, 0, level, meaning, until_ms)
         words = tuple(
@@ -82,7 +88,9 @@ class Levels(Lab):
         return level_in(self.core(node).ledger.state.record(LEVEL_KEY)).number
 
     def answered(self, token: int, for_ms: int = 60_000) -> int | None:
-        """After how many ms the submission is final; None: not in that time."""
+        """Return the time in ms until the submission is final, or None if it takes longer than
+        `for_ms`.
+        """
         began_ms = self.now_ms
         while self.now_ms < began_ms + for_ms:
             if token in self.told and self.told[token][0].state == "final":
@@ -91,19 +99,21 @@ class Levels(Lab):
         return None
 
     def garbage(self, node: int) -> int:
-        """How often this node took what another sent for garbage."""
+        """Return the number of peer messages that `node` rejected as malformed."""
         return len(self.box(node).notes("peer-garbage"))
 
 
 class GoneBack(Levels):
-    """All members have prepared the block of a raise, and none has heard that it is committed, when they return to the older release."""
+    """A test network in which all validators are downgraded after they prepare an upgrade block but
+    before any of them learns that it is committed.
+    """
 
     forgets = False
-    """The older release deletes what it cannot read, as 0.1.0 and 0.2.0 do."""
+    """If True, the older release deletes data that it cannot decode, as 0.1.0 and 0.2.0 do."""
     _under_way = False
 
     def go_back(self, raw: bytes) -> None:
-        """Hand the raise in, and let all run the older release for ten seconds."""
+        """Submit the upgrade, then run the older release on all validators for ten seconds."""
         self._under_way = True
         self.submit(1, raw)
         self.pass_time(300)
@@ -131,7 +141,7 @@ class GoneBack(Levels):
             super()._release(box, outgoing)
 
     def _is_last(self, message: bytes) -> bool:
-        """Whether it belongs to the last step of a block."""
+        """Return True if the message belongs to the last consensus phase of a block."""
         if self.genesis.engine == "raft":
             return not isinstance(raft.MESSAGE.decode(message), raft.AppendEntries)
         said = pbft.MESSAGE.decode(message)

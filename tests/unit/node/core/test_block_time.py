@@ -1,4 +1,4 @@
-"""Is a proposal's time believable? Each boundary at it and one over it."""
+"""Tests for validating a proposal's timestamp, at and just beyond each limit."""
 
 import pytest
 
@@ -65,7 +65,9 @@ def test_a_leader_that_always_stamps_the_latest_believable_time_never_gets_furth
 
 
 def test_a_leader_whose_time_went_on_while_others_stood_still_is_believed() -> None:
-    """Clocks were ahead and were put right. Leaders of release 0.1.0 go on at half speed from then on, those of today wait."""
+    """The clocks ran ahead and were then corrected. Leaders on release 0.1.0 advance block time at
+    half speed after that, while current leaders wait.
+    """
     clock, put_right_ms = TimeOfDay(ahead_ms=-120_000), 100_000
     for passed_ms in range(0, 60_000, 1_000):
         clock.became_final(put_right_ms, put_right_ms + passed_ms, voted=True)

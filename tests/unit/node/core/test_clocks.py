@@ -1,4 +1,6 @@
-"""Members whose clocks are set by minutes: what the network still settles, and what people are told."""
+"""Tests for validators whose clocks are off by minutes: what the network still settles, and what is
+reported to operators.
+"""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,6 @@
-"""The member set changes while payments go on: one drained boundary, nobody signs on both sides of it for the wrong set."""
+"""Tests for changing the validator set while payments continue. The pipeline drains at the epoch
+boundary, and no validator signs for the wrong epoch.
+"""
 
 from collections import deque
 
@@ -29,13 +31,15 @@ from tests.unit.node.core.lab import STEADY, Box, Lab, plan_for
 from tests.unit.node.core.sync import checkpointing
 
 SPARE = 7
-"""Of bank 1, whose member is node 1."""
+"""The spare id of bank 1, whose validator is node 1."""
 FRESH = 8
-"""A node that genesis does not know."""
+"""A node id that is not in the genesis document."""
 
 
 class Epochs(Lab):
-    """Members 0 … 3 (bank of node n is n mod 3, bank 0 governs), a spare and a newcomer that run from the start."""
+    """A test network with validators 0 to 3, plus a spare and a new node that run from the start.
+    Node n belongs to bank n mod 3, and bank 0 is the governor.
+    """
 
     def __init__(
         self,
@@ -44,7 +48,9 @@ class Epochs(Lab):
         real: bool = False,
         checkpoints: bool = False,
     ) -> None:
-        """`real`: with Ed25519 votes, which a verifier outside takes; they cost a hundred times the time."""
+        """Create the network. With `real`, votes use Ed25519, which external verifiers accept but
+        which is about 100 times slower.
+        """
         super().__init__(4, parameters, checkpointing.make if checkpoints else Replica, running=())
         self.keys = VoteKeys(FRESH + 1, real=real)
         spares = (SpareEntry(NodeId(SPARE), ParticipantId(1)),)
@@ -87,18 +93,18 @@ class Epochs(Lab):
         return [message for message in self.said(node) if isinstance(message, Vote)]
 
     def level(self) -> bool:
-        """One tip and one state everywhere."""
+        """Return True if all running nodes have the same block hash and state root."""
         return len({(box.core.ledger.link, box.core.ledger.state.root) for box in self.boxes.values() if box.replica}) == 1  # fmt: skip
 
 
 def headers(ledger: Ledger) -> list[tuple[int, int, bool]]:
-    """(height, epoch, whether it closes its epoch) of every final block."""
+    """Return (height, epoch, closes its epoch) for every final block."""
     records = [ledger.block(height) for height in range(1, ledger.height + 1)]
     return [(r.header.height, r.header.epoch, r.result.next_epoch != NO_CHANGE) for r in records if r]  # fmt: skip
 
 
 def settled(lab: Epochs, node: int, raw: bytes) -> int:
-    """The height at which it settled."""
+    """Submit a transaction and return the height at which it settles."""
     token = lab.submit(node, raw)
     if token not in lab.told:
         lab.pass_time(3_000)
@@ -176,7 +182,7 @@ def test_the_governor_lets_one_leave_and_one_join() -> None:
 
 @pytest.mark.parametrize("pipeline", [1, 2, 8])
 def test_a_full_pipeline_drains_before_the_next_epoch(pipeline: int) -> None:
-    """P18: nothing above the closing block is ever proposed or voted for by the old epoch."""
+    """P18: the old epoch never proposes or votes for a block above its closing block."""
     lab = Epochs(replace(STEADY, pipeline=pipeline, block_transactions_max=2))
     settled(lab, 0, lab.issue())
     before = [lab.pay() for _ in range(20)]
@@ -201,7 +207,9 @@ def test_a_full_pipeline_drains_before_the_next_epoch(pipeline: int) -> None:
 
 
 def test_a_spare_waits_for_its_epoch() -> None:
-    """P27: it signs nothing before the block that names it is final, though it hears all and holds the key."""
+    """P27: a spare receives all messages and has its key, but signs nothing until the block that
+    activates it is final.
+    """
     lab = Epochs()
     settled(lab, 0, lab.issue())
     lab.box(2).held, lab.box(3).held = [], []
@@ -254,10 +262,13 @@ def test_a_member_that_missed_the_boundary_catches_up_and_votes_again() -> None:
 
 
 def test_whoever_left_helps_the_others_to_finish_the_epoch() -> None:
-    """Only member 1 sees the certificate of the block that puts it out; the others cannot ask it by a vote any more."""
+    """Only validator 1 sees the certificate of the block that removes it. The others can no longer
+    get it from validator 1 by voting.
+    """
     lab = Epochs(running=(0, 1, 2, 3))
     lab.cut = {(1, node) for node in (0, 2, 3)}
-    # 0, 2 and 3 need a third COMMIT: without 1's, and with 3's lost, nobody but 1 has q of them.
+    # Validators 0, 2 and 3 each need a third COMMIT. With the votes of 1 and 3 dropped, only
+    # validator 1 has a quorum.
     lab.cut |= {(3, 0), (3, 2), (0, 2), (2, 0)}
     lab.submit(0, lab.activation())
     lab.pass_time(200)
@@ -290,7 +301,8 @@ def test_the_engines_record_of_an_epoch_dies_with_it() -> None:
     lab.submit(0, lab.activation())
     at_boundary = [height for height, _, closes in headers(lab.core(0).ledger) if closes]
     assert at_boundary
-    # Nothing was ordered in epoch 1 yet, or what was is of epoch 1: no view, no certificate of the old one is left.
+    # Anything ordered since the change belongs to epoch 1. No view or certificate from the old
+    # epoch remains.
     for node in (0, 2, 3):
         record = lab.box(node).store.get(schema.ENGINE)
         assert record is None or record != b""
@@ -306,7 +318,7 @@ def test_messages_of_other_epochs_are_dropped_and_a_later_one_leads_to_a_questio
     lab.pass_time(150)
     assert not [
         each for each in lab.said_catch_up(2) if isinstance(each, BlocksRequest)
-    ]  # nobody is up
+    ]  # no peer is running
     lab.start(0)
     lab.settle()
     for _ in range(50):

@@ -1,6 +1,8 @@
-"""An account's keys are replaced while payments that the old ones signed are on their way (the bug is P20 of the famous ones).
+"""Tests for replacing an account's keys while payments signed with the old keys are in flight
+(known bug P20).
 
-Whether a block is valid depends on its bytes, its header and which ids are taken, never on what an account may do: that gives receipts.
+A block's validity depends only on its bytes, its header and the used ids. Authorization failures
+produce receipts and never invalidate a block.
 """
 
 import pytest
@@ -20,7 +22,7 @@ ONE_EACH = replace(STEADY, block_transactions_max=1)
 
 @pytest.fixture
 def lab() -> Lab:
-    """Blocks of one transaction, bank 0 with money."""
+    """Return a network with one transaction per block, in which bank 0 has funds."""
     lab = Lab(parameters=ONE_EACH)
     assert lab.answer(0, lab.issue()).state == "final"
     return lab
@@ -52,7 +54,9 @@ def outcome(lab: Lab, node: int, token: int) -> Outcome:
 
 
 def test_what_the_old_key_signed_stands_in_the_next_block_and_is_rejected_there(lab: Lab) -> None:
-    """Both wait at once, so the second block is proposed and judged while the first is not final anywhere."""
+    """Both transactions are pending together, so the second block is proposed and validated before
+    the first is final on any node.
+    """
     before = lab.core(0).ledger.height
     old = lab.transfer()
     for token, raw in enumerate((rotation(lab), lab.sign(old, OLD)), start=1_000):
@@ -64,16 +68,18 @@ def test_what_the_old_key_signed_stands_in_the_next_block_and_is_rejected_there(
     assert (late.status, BY_NUMBER[late.reason]) == (Status.REJECTED, RejectReason.WRONG_KEYS)
     assert lab.heights() == [before + 2] * 4
     assert {box.core.status().view for box in lab.boxes.values()} == {0}
-    # Its id is not taken: the same payment settles, signed with the new key.
+    # The id was not used, so the same payment settles when signed with the new key.
     assert outcome(lab, 2, lab.submit(2, lab.sign(old, NEW))).status == Status.SETTLED
 
 
 def test_members_that_know_the_new_key_already_still_take_such_a_body_for_a_block(lab: Lab) -> None:
-    """Two of four were out of reach of the payment's entry node, and hear of the payment when it is proposed."""
+    """Two of the four validators are cut off from the payment's entry node and first see the
+    payment in the proposal.
+    """
     before = lab.core(3).ledger.height
     lab.cut |= {(1, 2), (1, 3)}
     old = lab.pay()
-    lab.box(0).checks_held = []  # the leader has the payment, and looks at it later
+    lab.box(0).checks_held = []  # the leader receives the payment but verifies it later
     lab.submit(1, old, wait=Wait.ACCEPTED)
     settled = lab.submit(2, rotation(lab))
     lab.pass_time(20)
@@ -82,7 +88,7 @@ def test_members_that_know_the_new_key_already_still_take_such_a_body_for_a_bloc
     assert held is not None
     lab._check(
         lab.box(0), held.pop()
-    )  # the rotation is final before the leader looks at the payment
+    )  # the key rotation is final before the leader verifies the payment
     lab.settle()
     while lab.core(3).ledger.height < before + 1:
         lab.pass_time(5)

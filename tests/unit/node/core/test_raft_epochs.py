@@ -1,4 +1,6 @@
-"""Whole replicas of a Raft network change their members: the same drained boundary as under PBFT, and receipts that say CFT."""
+"""Tests for validator set changes on full Raft replicas. The pipeline drains at the boundary as in
+PBFT, and receipts have the assurance level CFT.
+"""
 
 from unittest.mock import patch
 
@@ -62,7 +64,9 @@ def test_a_spare_takes_its_members_place_and_payments_go_on(lab: Epochs) -> None
 
 
 def test_nobody_signs_on_both_sides_for_the_wrong_set(lab: Epochs) -> None:
-    """P18, P27: old members never above the closing block in their epoch, new ones never at or below it."""
+    """P18, P27: the old validator set never signs above the closing block, and the new set never
+    signs at or below it.
+    """
     settled(lab, 0, lab.issue())
     tokens = [lab.submit(node, lab.pay()) for node in (0, 1, 2, 3)]
     token = lab.submit(0, *[lab.pay() for _ in range(10)], lab.activation(), *[lab.pay() for _ in range(10)])  # fmt: skip
@@ -97,7 +101,9 @@ def test_the_leader_itself_is_put_out_and_the_next_epoch_elects_another(lab: Epo
 
 
 def test_the_closing_block_survives_its_leader(lab: Epochs) -> None:
-    """It dies once a majority has the block and nobody has a certificate; the next leader takes the same block again."""
+    """The leader crashes when a majority has the block but no node has a certificate. The next
+    leader appends the same block again.
+    """
     settled(lab, 0, lab.issue())
     first = leader(lab)
     others = [node for node in range(4) if node != first]
@@ -115,7 +121,7 @@ def test_the_closing_block_survives_its_leader(lab: Epochs) -> None:
     assert [answer.state for answer in lab.told[token]] == ["final"]
     assert {lab.epochs()[node] for node in others} == {1}
     if first == 1:
-        return  # put out while it was away: nobody lets it in any more, so it stays where it was
+        return  # it was removed while down, so peers refuse it and it cannot catch up
     lab.start(first)
     lab.pass_time(5_000)
     assert set(lab.epochs().values()) == {1}
@@ -123,7 +129,7 @@ def test_the_closing_block_survives_its_leader(lab: Epochs) -> None:
 
 
 def test_a_network_shrinks_to_one_member_and_grows_again(lab: Epochs) -> None:
-    """1 to 64 members, as many as a majority needs: two and three are a network, too."""
+    """Raft supports 1 to 64 validators, so networks of two and three are valid too."""
     settled(lab, 0, lab.issue())
     for leaving, joining, left in (
         ((3,), (), (0, 1, 2)),

@@ -1,4 +1,6 @@
-"""The certified ledger is Raft's snapshot: what a whole replica keeps beside it stays bounded, in memory and on disk."""
+"""Tests that the certified ledger serves as Raft's snapshot, and that a replica's other Raft state
+stays bounded in memory and on disk.
+"""
 
 from unittest.mock import patch
 
@@ -14,7 +16,9 @@ from tests.unit.node.core.lab import Lab
 
 BLOCKS = 3 * KEPT_BELOW_FINAL
 SWEPT_EVERY = 64
-"""Heights between two sweeps of blocks that were kept before they became final (`Replica`)."""
+"""The interval, in blocks, at which `Replica` deletes blocks that it stored before they became
+final.
+"""
 
 
 @pytest.fixture
@@ -47,7 +51,9 @@ def test_the_log_stays_bounded_while_the_ledger_grows(lab: Lab) -> None:
 
 
 def test_who_missed_more_than_the_log_is_brought_up_from_the_certified_ledger(lab: Lab) -> None:
-    """Twice in a row: no state is believed, every block is executed again."""
+    """The node catches up twice in a row. It re-executes every block instead of trusting a peer's
+    state.
+    """
     for _ in range(2):
         missed_from = lab.core(3).ledger.height
         lab.crash(3)
@@ -66,7 +72,9 @@ def test_who_missed_more_than_the_log_is_brought_up_from_the_certified_ledger(la
 
 
 def test_a_block_whose_finality_was_not_durable_is_still_in_the_log(lab: Lab) -> None:
-    """fabric PR 3584: the log of two members would begin behind a block that their ledgers lack, and the third has never seen it."""
+    """Otherwise two validators' logs would start after a block that their ledgers lack and that the
+    third never received (fabric PR 3584).
+    """
     leader = next(node for node in range(4) if lab.core(node).leads)
     first, second, absent = (node for node in range(4) if node != leader)
     away = {pair for node in range(4) for pair in ((absent, node), (node, absent))}

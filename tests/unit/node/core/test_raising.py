@@ -1,4 +1,4 @@
-"""A network of whole replicas raises its level, with members of an older release among them."""
+"""Tests for protocol upgrades on full replicas, some of which run an older release."""
 
 import pytest
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from tests.unit.node.core.raising import BUSY, GoneBack, Levels
 
 
 def sent_to(lab: Levels, raw: bytes) -> set[int | None]:
-    """To whom anybody sent these bytes before the block was final. None: to all."""
+    """Return the recipients of `raw` before its block was final. None denotes a broadcast."""
     found: set[int | None] = set()
     for _, to, frame in lab.sent:
         if frame[0] == Channel.BODIES:
@@ -29,7 +29,7 @@ def test_all_members_are_ready_and_the_level_rises_at_once(engine: str) -> None:
     lab.pass_time(2_000)
     assert [lab.level(node) for node in range(4)] == [2] * 4
     assert lab.answered(lab.submit(1, lab.pay())) is not None
-    assert lab.answered(lab.submit(3, lab.raises())) is None  # once is enough
+    assert lab.answered(lab.submit(3, lab.raises())) is None  # the upgrade cannot be applied twice
 
 
 def test_a_client_hears_who_is_not_ready() -> None:
@@ -42,7 +42,9 @@ def test_a_client_hears_who_is_not_ready() -> None:
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 @pytest.mark.parametrize("leader", [0, 6])
 def test_a_member_of_an_older_release_never_sees_the_bytes_and_halts_at_the_block(engine: str, leader: int) -> None:  # fmt: skip
-    """Of seven members one is left behind, whether it leads or not. The others go on without it, and it goes on once it is upgraded."""
+    """One of seven validators, possibly the leader, runs the old release. The others continue
+    without it, and it resumes once upgraded.
+    """
     lab = Levels(7, old=(leader,), engine=engine)
     ready = [node for node in range(7) if node != leader]
     raw = lab.raises(*ready)
@@ -73,12 +75,14 @@ def test_an_older_release_refuses_the_disk_of_a_member_that_was_raised() -> None
 
 
 def test_a_change_may_be_valid_for_as_long_as_the_network_allows() -> None:
-    """Its deadline follows the client's clock, which is ahead of the newest block's time."""
+    """The deadline is based on the client's clock, which is ahead of the latest block's
+    timestamp.
+    """
     lab = Levels(parameters=replace(BUSY, max_validity_ms=60_000, idle_block_ms=5_000))
     assert lab.answered(lab.submit(0, lab.raises(valid_for_ms=50_000))) is not None
     lab.pass_time(2_500)
     lab.crash(0)
-    lab.start(0)  # so it cannot know how long ago its newest block was made
+    lab.start(0)  # after a restart, the node does not know the age of its latest block
     life = Change(**lab._common(0), limits=(), tiers=(), assets=(), roles=())
     assert life.valid_until_ms == lab.now_ms + 60_000
     assert lab.answered(lab.submit(0, lab.sign(life, 0))) is not None
@@ -97,7 +101,9 @@ def test_a_change_may_be_valid_for_as_long_as_the_network_allows() -> None:
 def test_members_that_went_back_after_their_word_cost_each_leader_one_try(
     engine: str, members: int, back: tuple[int, ...], level: int
 ) -> None:
-    """They run the older release again. Where enough are left to vote, the level rises; else payments go on without it."""
+    """Validators are downgraded after they report readiness. The upgrade succeeds if a quorum
+    remains. Otherwise payments continue without it.
+    """
     lab = Levels(members, engine=engine)
     raw = lab.raises()
     for node in back:
@@ -115,14 +121,16 @@ def test_members_that_went_back_after_their_word_cost_each_leader_one_try(
     assert lab.level(stays) == level
     assert (
         lab.core(stays).status().view - view <= 2 * members
-    )  # half of them for leaders that cannot
+    )  # half of these views have downgraded leaders
     assert all(lab.told[token][0].state == "final" for token in tokens[:-1])
     assert lab.answered(lab.submit(stays, lab.pay()), for_ms=2_000) is not None
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_payments_settle_after_all_members_went_back_while_the_level_was_being_raised(engine: str) -> None:  # fmt: skip
-    """The block is prepared everywhere and may be committed somewhere, so nobody drops it, and its bytes must still be there."""
+    """The upgrade block is prepared on every node and may be committed on some, so it cannot be
+    dropped and its bytes must still be stored.
+    """
     lab = GoneBack(engine=engine)
     lab.go_back(lab.raises())
     assert lab.level(0) == 1

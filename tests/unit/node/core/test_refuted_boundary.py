@@ -1,4 +1,6 @@
-"""Crashes between any two writes around the end of an epoch: no member contradicts itself, and none is locked out by its guard."""
+"""Regression tests for crashes between any two writes at an epoch boundary. No validator
+equivocates or is locked out by its double-sign guard.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -13,7 +15,9 @@ Held = list[tuple[DiskBatch, tuple[Outgoing, ...]]]
 
 
 def promises(lab: Epochs) -> dict[tuple[object, ...], bytes]:
-    """What each member signed where; fails on two different statements of one key."""
+    """Return what each validator signed at each position, and fail if any key signed conflicting
+    statements.
+    """
     found: dict[tuple[object, ...], bytes] = {}
     for node in lab.boxes:
         for said in lab.said(node):
@@ -28,7 +32,7 @@ def promises(lab: Epochs) -> dict[tuple[object, ...], bytes]:
 
 
 def through(lab: Epochs, node: int) -> Held:
-    """The change of members is under way; `node`'s disk is slow."""
+    """Start a validator set change while delaying the disk writes of `node`."""
     lab.box(node).held = []
     lab.submit(0, *[lab.pay() for _ in range(3)], lab.activation(), lab.pay())
     lab.pass_time(400)
@@ -52,7 +56,8 @@ def test_a_crash_between_any_two_writes_at_the_boundary(node: int, pipeline: int
                 lab.box(node).held = None
                 lab._write(lab.box(node), batch, after)
             if torn and more:
-                lab.box(node).store.write([held[at][0].pairs])  # the database has it, the guard not
+                # written to the database but not to the double-sign guard
+                lab.box(node).store.write([held[at][0].pairs])
             lab.crash(node)
             lab.box(node).held = None
             lab.pass_time(300)

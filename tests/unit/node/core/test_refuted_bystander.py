@@ -1,4 +1,6 @@
-"""A node that does not vote and follows well is not called stalled for as long as it has run."""
+"""Regression tests that a non-voter that keeps up with the chain is not reported as stalled since
+startup.
+"""
 
 from tallystick.node.core.effects import Effects
 from tests.unit.node.core.lab import STEADY, Box
@@ -17,7 +19,7 @@ def test_what_a_spare_waits_for_begins_anew_with_each_block_that_it_follows() ->
 
 
 class LeftAlone(Epochs):
-    """Nobody answers the spare any more from the moment at which it has the block `goal`."""
+    """A test network in which the spare stops receiving responses once it reaches height `goal`."""
 
     goal = -1
 

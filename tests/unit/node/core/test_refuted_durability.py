@@ -1,4 +1,4 @@
-"""Refuted: that whatever a vote rests on is on the disk when the vote leaves."""
+"""Regression tests that all data that a vote depends on is durable before the vote is sent."""
 
 from msgspec.structs import replace
 
@@ -14,7 +14,9 @@ from tests.unit.node.core.lab import Box, Lab
 
 
 class Watched(Lab):
-    """Remembers, for each vote of member 1, whether its disk holds `raw`, of which member 0 sends it nothing."""
+    """A test network that records, at each vote of validator 1, whether `raw` is on its disk.
+    Validator 0 never forwards `raw` to it.
+    """
 
     raw = b""
 
@@ -34,7 +36,9 @@ class Watched(Lab):
 
 
 def test_a_vote_waits_for_the_row_of_a_payment_that_came_a_moment_ago() -> None:
-    """The same payment is handed to the leader and to member 1, whose batch still waits for company when the block comes."""
+    """The same payment is submitted to the leader and to validator 1, whose batch is still
+    unwritten when the block arrives.
+    """
     lab = Watched()
     lab.answer(0, lab.issue())
     lab.raw, other = lab.pay(), lab.pay()
@@ -53,8 +57,9 @@ def test_a_vote_waits_for_the_row_of_a_payment_that_came_a_moment_ago() -> None:
 
 
 def test_the_row_of_a_block_above_the_final_ones_is_never_swept() -> None:
-    """What is uncommitted may be too much for memory. Rows of voted blocks that memory had no room for were swept with the
-    dead ones, every 64 heights: after a restart nobody might have had a prepared block's bytes."""
+    """Uncommitted blocks may not all fit in memory. The cleanup that runs every 64 blocks must keep
+    their rows, or a prepared block could be lost on all nodes after a restart.
+    """
     lab = Lab()
     lab.answer(0, lab.issue())
     core = lab.core(1)

@@ -1,4 +1,6 @@
-"""Refuted: that no message costs a member a signature check and its sender nothing."""
+"""Regression tests that a peer is penalized for any forged message that costs the receiver a
+signature check.
+"""
 
 from msgspec.structs import replace
 

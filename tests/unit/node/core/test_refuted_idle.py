@@ -1,4 +1,4 @@
-"""Refuted: that a node which has nothing to do does nothing."""
+"""Regression tests that an idle node does not busy-loop."""
 
 from collections.abc import Callable
 
@@ -13,7 +13,7 @@ OBSERVER = NodeId(77)
 
 
 def counted(lab: Lab, node: int, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
-    """Every event that this node hears from now on."""
+    """Return a list that collects every event that `node` handles from now on."""
     heard: list[Event] = []
     handle: Callable[[Event, int], Effects] = lab.core(node).handle
 
@@ -28,7 +28,7 @@ def counted(lab: Lab, node: int, monkeypatch: pytest.MonkeyPatch) -> list[Event]
 def test_with_only_an_observer_connected_nobody_is_asked_without_rest(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An observer cannot be asked for a block, so a wish for one is no reason to wake up."""
+    """Blocks cannot be requested from an observer, so a missing block must not wake the node."""
     lab = Lab()
     lab.answer(0, lab.issue())
     for node in (0, 2, 3):

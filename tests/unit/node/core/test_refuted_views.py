@@ -1,4 +1,4 @@
-"""Refuted: that a new leader always makes use of its view."""
+"""Regression test that a new leader makes progress in its view."""
 
 from tallystick.consensus.pbft.messages import MESSAGE, Vote
 from tallystick.network.wire.frames import Channel
@@ -9,7 +9,7 @@ from tests.unit.node.core.lab import Box, Lab
 
 
 class Lossy(Lab):
-    """While `losing`, no COMMIT reaches anybody."""
+    """A test network that drops all COMMIT votes while `losing` is True."""
 
     losing = False
 
@@ -23,8 +23,9 @@ class Lossy(Lab):
 
 
 def test_a_leader_that_lacks_its_tips_bodies_waits_for_them_and_then_leads() -> None:
-    """It once made a child of a tip that it had not executed. That cannot be done, and was never tried again: the payments
-    waited until the view had had its time."""
+    """A leader cannot build on a tip that it has not executed. It must propose once the tip's
+    transactions arrive, or payments would wait for the view timeout.
+    """
     lab = Lossy()
     lab.answer(0, lab.issue())
     lab.losing, lab.cut = True, {(0, 1), (2, 1), (3, 1)}

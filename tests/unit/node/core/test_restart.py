@@ -1,4 +1,6 @@
-"""What a restart finds, and what it must refuse: promises rest on the disk, never on memory."""
+"""Tests for the state that a node recovers on restart, and for states in which it must refuse to
+start. Every acknowledgement and vote must be backed by the disk.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -28,7 +30,9 @@ ENGINES = pytest.mark.parametrize("engine", ["pbft", "raft"])
 
 
 def alone() -> Lab:
-    """Four members, of which only member 1 runs: nothing is ever ordered."""
+    """Return a network of four validators in which only validator 1 runs, so nothing is ever
+    ordered.
+    """
     return Lab(running=(1,))
 
 
@@ -94,7 +98,9 @@ def test_a_holder_signs_only_when_the_batch_is_on_its_disk() -> None:
 
 
 def test_a_body_of_our_own_client_is_written_before_a_peer_is_told_that_we_hold_it() -> None:
-    """A client retries at another node: the same body waits in our unwritten batch when a peer hands it on."""
+    """A client retries on another node, so a peer forwards a transaction that is still in this
+    node's unwritten batch.
+    """
     lab = alone()
     lab.box(1).checks_held = []
     first, second = lab.pay(), lab.pay()
@@ -132,8 +138,11 @@ def test_a_batch_that_is_sent_on_while_it_is_read_back_keeps_its_row() -> None:
 
 
 def test_a_batch_that_is_read_back_after_its_client_came_again_keeps_a_row() -> None:
-    """The client hands in once more what the node holds already. Its check is the quicker one, and the new batch still waits
-    for company when the old row is found to hold nothing new: between the two rows the power must not fail."""
+    """The client resubmits a transaction that the node has already stored.
+
+    The new copy is verified first and is still in an unwritten batch when the old row is found to
+    be redundant. Deleting the old row at that point would lose the transaction in a power failure.
+    """
     lab = alone()
     raw, other = lab.pay(), lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)
@@ -203,11 +212,11 @@ def test_a_block_that_was_not_durable_when_the_power_went_comes_back_by_catching
     assert lab.heights() == [3] * 4
 
 
-# -- the guard ---------------------------------------------------------------------------------------------------------
+# -- the double-sign guard --
 
 
 def test_a_guard_ahead_of_its_database_refuses_to_start() -> None:
-    """The database was rolled back or replaced: what this key signed is not known here any more."""
+    """The database was rolled back or replaced, so the node no longer knows what its key signed."""
     lab = Lab()
     before = lab.box(3).store.snapshot()
     lab.answer(0, lab.issue())
@@ -222,7 +231,9 @@ def test_a_guard_ahead_of_its_database_refuses_to_start() -> None:
 
 @ENGINES
 def test_a_database_that_lost_the_engines_record_refuses_to_start(engine: EngineName) -> None:
-    """What the key has signed is known, what it has seen prepared or appended is not: an answer to a view change would hide it."""
+    """The node knows what it signed but not what it saw prepared or appended. Its view change
+    message would omit those blocks.
+    """
     lab = settling(engine)
     lab.crash(3)
     rows = lab.box(3).store.snapshot()
@@ -233,7 +244,9 @@ def test_a_database_that_lost_the_engines_record_refuses_to_start(engine: Engine
 
 
 def test_another_nodes_database_under_our_guard_refuses_to_start() -> None:
-    """A copied data folder, of a node that has said more than this one: its record does not know what only our key has signed."""
+    """The data directory is copied from a node that has signed more than this one. Its record lacks
+    what only this node's key signed.
+    """
     lab = settling("pbft")
     leader = next(node for node in range(4) if lab.core(node).leads)
     other = (leader + 1) % 4
@@ -247,7 +260,7 @@ def test_another_nodes_database_under_our_guard_refuses_to_start() -> None:
 
 
 def signed(engine: EngineName, payload: bytes) -> bool:
-    """Whether a consensus message binds its sender."""
+    """Return True if the consensus message is a binding statement by its sender."""
     if engine == "pbft":
         return isinstance(MESSAGE.decode(payload), Proposal | Vote | ViewChange | NewView)
     return isinstance(
@@ -257,7 +270,7 @@ def signed(engine: EngineName, payload: bytes) -> bool:
 
 def settling(engine: EngineName) -> Lab:
     lab = Lab(change=lambda genesis: replace(genesis, engine=engine))
-    lab.pass_time(3_000)  # until somebody leads
+    lab.pass_time(3_000)  # wait for a leader
     assert settled(lab, lab.issue())
     return lab
 
@@ -270,7 +283,9 @@ def settled(lab: Lab, raw: bytes) -> bool:
 
 @ENGINES
 def test_a_machine_that_was_set_back_halts_before_it_signs(engine: EngineName) -> None:
-    """P17: guard and database went back together, so nothing on this disk can tell; the peers hold what the key signed."""
+    """P17: the double-sign guard and the database were rolled back together, so only the peers know
+    what the key signed.
+    """
     lab = settling(engine)
     store, guard = lab.box(3).store.snapshot(), lab.box(3).guard.read()
     assert settled(lab, lab.pay())
@@ -288,7 +303,9 @@ def test_a_machine_that_was_set_back_halts_before_it_signs(engine: EngineName) -
 
 @ENGINES
 def test_a_wiped_machine_does_not_vote_under_its_old_id(engine: EngineName) -> None:
-    """R12: it would be a fresh member to itself. Its bank comes back under its spare id."""
+    """R12: a wiped node would consider itself a new validator. Its bank must rejoin with its spare
+    id.
+    """
     lab = settling(engine)
     lab.crash(3)
     lab.box(3).store, lab.box(3).guard = MemoryStore(), MemoryGuard()
@@ -299,7 +316,7 @@ def test_a_wiped_machine_does_not_vote_under_its_old_id(engine: EngineName) -> N
 
 
 def test_a_guard_behind_its_database_catches_up_before_anything_leaves() -> None:
-    """A crash fell between the two writes."""
+    """The node crashed between the two writes."""
     lab = Lab()
     stale = lab.box(3).guard.read()
     lab.answer(0, lab.issue())
@@ -322,7 +339,7 @@ def test_a_guard_behind_its_database_catches_up_before_anything_leaves() -> None
 
 
 def is_statement(frame: bytes) -> bool:
-    """A vote, a proposal, a view change or a new view."""
+    """Return True if the frame is a vote, proposal, view change or new-view message."""
     if frame[0] != Channel.CONSENSUS:
         return False
     return isinstance(MESSAGE.decode(frame[1:]), Proposal | Vote | ViewChange | NewView)
@@ -341,7 +358,9 @@ def test_no_vote_leaves_before_its_batch_and_its_guard_are_durable() -> None:
 
 
 def test_a_member_does_not_count_its_own_vote_before_it_is_durable() -> None:
-    """Member 2 hears two others: with its own PREPARE that were a certificate, but its disk is slow."""
+    """Validator 2 has two other PREPARE votes. Its own vote would complete a certificate, but is
+    not durable yet.
+    """
     lab = Lab()
     lab.answer(0, lab.issue())
     box = lab.box(2)

@@ -1,4 +1,6 @@
-"""What a member says it waits for when the cause is on its own machine, or between it and one peer."""
+"""Tests for the stall reason that a validator reports when the cause is local or on its connection
+to one peer.
+"""
 
 from msgspec.structs import replace
 
@@ -22,7 +24,7 @@ def waiting(lab: Lab, node: int) -> Waiting:
 
 
 class Without(Lab):
-    """A lab in which some frames never arrive."""
+    """A test network that drops selected frames."""
 
     def lost(self, sender: NodeId, to: NodeId, frame: bytes) -> bool:
         raise NotImplementedError
@@ -39,7 +41,7 @@ class WithoutBodiesFor3(Without):
 
 
 class WithoutVotes(Without):
-    """Nobody hears anybody's votes."""
+    """A test network that drops all votes."""
 
     def lost(self, sender: NodeId, to: NodeId, frame: bytes) -> bool:
         channel, payload = unpack(frame)
@@ -51,7 +53,7 @@ def test_a_member_that_lacks_the_bodies_of_the_proposed_block_names_whom_it_aske
     lab.cut = {
         (2, 3),
         (1, 3),
-    }  # nor does it hear the others' votes: else it would fetch the final block
+    }  # drop the other votes too, or it would fetch the final block
     lab.submit(0, lab.issue(), wait=Wait.RECEIVED)
     lab.pass_time(40)
     told = waiting(lab, 3)
@@ -76,7 +78,7 @@ def test_a_member_whose_disk_hangs_names_its_disk() -> None:
 def test_a_block_from_the_future_waits_for_this_nodes_clock() -> None:
     lab = Lab(running=(0, 1, 2, 3))
     lab.cut = {(0, 3), (1, 3), (2, 3)}
-    lab.now_ms += 5_000  # the leader's clock runs ahead, seen from member 3
+    lab.now_ms += 5_000  # to validator 3, the leader's clock appears to be ahead
     lab.submit(0, lab.issue(), wait=Wait.RECEIVED)
     said = [each for each in lab.said(0) if isinstance(each, Proposal)][-1]
     body = [each for each in lab.said_bodies(0) if isinstance(each, Forward)][-1]
@@ -150,7 +152,7 @@ def test_an_alarm_that_halts_the_engine_halts_the_node_and_says_so() -> None:
 
 
 class WithoutCommits(Without):
-    """Blocks become prepared and no more."""
+    """A test network in which blocks are prepared but never committed."""
 
     def lost(self, sender: NodeId, to: NodeId, frame: bytes) -> bool:
         channel, payload = unpack(frame)
@@ -159,7 +161,9 @@ class WithoutCommits(Without):
 
 
 def disagreement(lab: Lab, member: int, view: int, height: int, link: Link) -> Disagree:
-    """A genuine statement that the block's execution gave another link."""
+    """Return a validly signed statement that executing the block produced a different block
+    hash.
+    """
     own, epoch = Link(b"\x01" * 32), Epoch(0)
     message = disagree_message(lab.purse.chain, 0, epoch, View(view), Height(height), link, own)
     signature = Signer(NodeId(member), lab.keys).sign(message)

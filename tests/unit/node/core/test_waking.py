@@ -1,4 +1,4 @@
-"""A node says when it wants to be woken, and is not woken before: nothing that time alone brings may be due earlier."""
+"""Tests that no timer-driven work becomes due before the wake-up deadline that a node reports."""
 
 import pytest
 
@@ -8,11 +8,13 @@ from tests.unit.node.core.raising import Levels
 
 
 class Insomnia(Levels):
-    """Every node is also woken a millisecond before its time. What it does then, it would have done late."""
+    """A test network that also wakes each node 1 ms before its deadline. Any work done then would
+    otherwise have been late.
+    """
 
     early: list[str]
     lossy = False
-    """Every fifth message between nodes is lost, so that much has to be asked for again."""
+    """If True, every fifth peer message is dropped, which forces many retries."""
     sent_so_far = 0
 
     def pass_time(self, for_ms: int) -> None:
@@ -29,7 +31,7 @@ class Insomnia(Levels):
             super().pass_time(at_ms - self.now_ms)
 
     def _look(self, box: Box) -> None:
-        box.core._quiet_until_ms = 0  # look at everything
+        box.core._quiet_until_ms = 0  # force a full check
         effects = box.core.handle(Tick(), self.now_ms)
         done = [*effects.immediate, *effects.after_persist, *([effects.persist] if effects.persist else [])]  # fmt: skip
         self.early += [f"{type(each).__name__} at {box.node}" for each in done]

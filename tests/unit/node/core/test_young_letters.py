@@ -1,4 +1,6 @@
-"""Names with letters that members of release 0.1.0 do not know: no client brings them in, and every block that has them is judged alike."""
+"""Tests for names with Unicode characters that release 0.1.0 does not know. Clients cannot submit
+them, and all validators agree on blocks that contain them.
+"""
 
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry
@@ -8,7 +10,7 @@ from tallystick.network.wire.transactions.field_checks import field_fault, recen
 from tests.unit.node.core.lab import Lab
 
 SHAKING_FACE = "\U0001fae8"
-"""Unicode 15.0: Python 3.12 prints it, 3.11 does not."""
+"""A Unicode 15.0 character, which is printable in Python 3.12 but not in 3.11."""
 
 
 def naming(lab: Lab, name: str) -> ChangeMembers:

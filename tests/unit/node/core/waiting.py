@@ -1,4 +1,6 @@
-"""A lab at level 3, in which a customer's payments above his limit wait for his bank."""
+"""A test network at protocol level 3 in which a customer's payments above the limit are held for
+review by the bank.
+"""
 
 from msgspec.structs import replace
 
@@ -27,11 +29,11 @@ from tests.unit.node.core.raising import BUSY, Levels
 
 KEY = 50
 BANK = 1
-"""The customer's key, and the bank that decides."""
+"""The customer's key and the reviewing bank."""
 
 
 class Waiting(Levels):
-    """`Levels`, raised to 3, where people decide about payments of customers."""
+    """A `Levels` network upgraded to protocol level 3, with manual review of customer payments."""
 
     def __init__(self, engine: str = "pbft", parameters: Parameters = BUSY) -> None:
         super().__init__(engine=engine, parameters=parameters)
@@ -46,13 +48,15 @@ class Waiting(Levels):
         self.ordered(0, Issue, 0, creditor=self.customer, asset="USD", amount_minor=9 * CAP_MINOR)
 
     def done(self, raw: bytes) -> Answer:
-        """Hand it in, and wait until it is ordered."""
+        """Submit a transaction and wait until it is ordered."""
         token = self.submit(0, raw)
         assert self.answered(token) is not None
         return self.told[token][0]
 
     def ordered(self, bank: int, kind: type[Transaction], key: int, **fields: object) -> Outcome:
-        """Order a transaction of a bank's root account, or of another `account`. Its outcome."""
+        """Order a transaction from the bank's root account, or from `account` if given, and return
+        its outcome.
+        """
         common = self._common(bank) | {"valid_until_ms": self.now_ms + self.valid_for_ms}
         answer = self.done(self.sign(kind(**(common | fields)), key))  # type: ignore[arg-type]
         return self.outcomes(answer.height)[answer.index]
@@ -63,7 +67,7 @@ class Waiting(Levels):
         return [OUTCOME.decode(leaf) for leaf in record.outcomes]
 
     def waits(self) -> Outcome:
-        """A payment above the customer's limit begins to wait."""
+        """Order a payment above the customer's limit, which is held for review."""
         return self.ordered(
             BANK, Payment, KEY, account=self.customer, creditor=self.root(2), asset="USD",
             amount_minor=CAP_MINOR + 1, priority=0, request=ZERO,
@@ -83,12 +87,15 @@ class Waiting(Levels):
 
 
 SHORT: Parameters = replace(BUSY, max_validity_ms=70_000)
-"""So that ids are free again after some minutes."""
+"""Parameters under which ids become reusable after a few minutes."""
 
 
 def with_every_end(engine: str = "pbft") -> tuple[Waiting, dict[str, Outcome]]:
-    """A lab in which one payment was let go, one denied, one lapsed, and one waits; the first outcome of each. One statement of a
-    service has been dropped, and one stands."""
+    """Return a network with one released, one denied, one expired and one held payment, and the
+    first outcome of each.
+
+    The ledger also has one discarded attestation and one that is still valid.
+    """
     lab = Waiting(engine, SHORT)
     began = {name: lab.waits() for name in ("released", "denied", "lapsed")}
     lab.decides(began["released"].digest)

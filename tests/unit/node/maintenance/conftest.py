@@ -1,4 +1,4 @@
-"""What the tests of archives share."""
+"""Fixtures shared by the archive tests."""
 
 import pytest
 
@@ -7,5 +7,5 @@ from tallystick.node.maintenance.prune import pruner
 
 @pytest.fixture
 def small_archive_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A ledger of a few blocks fills several files of an archive."""
+    """Lower the segment size so that a few blocks fill several archive files."""
     monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1_000)

@@ -1,4 +1,4 @@
-"""A lab's ledger on a real LevelDB, and a hand that flips bytes of its files."""
+"""Helpers that write a test ledger to a real LevelDB database and corrupt its files."""
 
 from pathlib import Path
 
@@ -8,7 +8,9 @@ from tallystick.node.storage.leveldb import LevelStore
 
 
 def on_disk(folder: Path, rows: dict[bytes, bytes], block_bytes: int = 4_096) -> Path:
-    """A data folder whose ledger holds these rows, all in table files (nothing in the log), in blocks of this size."""
+    """Create a data directory with `rows` stored entirely in table files, none in the log, using
+    LevelDB blocks of `block_bytes`.
+    """
     store = LevelStore(folder)
     store.write([dict(rows)])
     store.close()
@@ -35,7 +37,7 @@ def flip(path: Path, at: int, by: int = 1) -> None:
 
 
 def flip_value(folder: Path, value: bytes) -> None:
-    """Flip a bit of the file in which these bytes stand."""
+    """Flip one bit in the table file that contains `value`."""
     for path in sorted((folder / "ledger").glob("*.ldb")):
         at = path.read_bytes().find(value)
         if at >= 0:

@@ -1,4 +1,4 @@
-"""Small ledgers with everything in them, and a peer that answers for them."""
+"""Small test ledgers that contain every kind of row, and a fake peer that serves their blocks."""
 
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.ledger import schema
@@ -21,7 +21,9 @@ DERIVED = (
 
 
 def grown(parameters: Parameters | None = None) -> Lab:
-    """Four members: settled payments, one rejected, one consumed by its body alone, one that waits in two stores."""
+    """Return a four-validator network with settled payments, one rejected payment, one consumed by
+    its body id only, and one pending on two nodes.
+    """
     lab = Lab() if parameters is None else Lab(parameters=parameters)
     lab.answer(0, lab.issue())
     for _ in range(2):
@@ -44,7 +46,7 @@ def looked(lab: Lab, rows: dict[bytes, bytes], level: Depth) -> Report:
 
 
 class Peer:
-    """A member that answers for blocks; `spoil` makes its answers what a traitor would say."""
+    """A fake validator that serves blocks. Set `spoil` to tamper with its responses."""
 
     def __init__(self, lab: Lab, node: int = 1) -> None:
         self.ledger = lab.core(node).ledger

@@ -1,4 +1,4 @@
-"""A ledger whose members have changed is judged by each epoch's own members: verified, rebuilt and restored across the change."""
+"""Tests that verify, rebuild and restore use the correct validator set for each epoch."""
 
 import asyncio
 from pathlib import Path
@@ -17,7 +17,7 @@ from tests.unit.node.maintenance.stage import Peer, looked, stored, with_byte
 
 @pytest.fixture(scope="module")
 def lab() -> Epochs:
-    """Member 1 gave way to a spare in the middle."""
+    """Return a network in which a spare replaced validator 1 partway through the chain."""
     lab = Epochs()
     settled(lab, 0, lab.issue())
     settled(lab, 2, lab.activation())

@@ -1,4 +1,6 @@
-"""A ledger whose level was raised is verified, executed again, joined, repaired and compared like any other."""
+"""Tests that verify, re-execute, join, repair and compare work on a ledger after a protocol
+upgrade.
+"""
 
 import asyncio
 from pathlib import Path

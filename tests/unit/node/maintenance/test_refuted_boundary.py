@@ -1,4 +1,6 @@
-"""A repair that fetches past the end of an epoch: what was promised in the old one must not be taken for a promise in the next."""
+"""Regression test for a repair that fetches blocks past the end of an epoch. Consensus records from
+the old epoch must not carry over to the new one.
+"""
 
 import asyncio
 from pathlib import Path
@@ -17,7 +19,7 @@ def test_a_member_repaired_across_the_boundary_begins_the_new_epoch_with_nothing
 ) -> None:
     lab = Epochs(running=(0, 1, 2, 3, 7))
     settled(lab, 0, lab.issue())
-    lab.crash(0)  # the leader: the others leave view 0
+    lab.crash(0)  # crash the leader, so that the others leave view 0
     settled(lab, 2, lab.pay())
     lab.start(0)
     lab.settle()
@@ -41,7 +43,7 @@ def test_a_member_repaired_across_the_boundary_begins_the_new_epoch_with_nothing
     lab.start(3)
     lab.settle()
     assert lab.core(3).status().epoch == 1
-    lab.crash(2)  # three of four are needed: nothing settles without the repaired one
+    lab.crash(2)  # a quorum now requires the repaired validator
     assert settled(lab, 0, lab.pay())
     shown = [each.certificate for each in lab.said(3) if isinstance(each, ViewChange)]
     assert all(each is None or each.epoch == 1 for each in shown), shown

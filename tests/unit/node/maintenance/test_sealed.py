@@ -1,4 +1,6 @@
-"""A sealed ledger is looked after without ever being written in clear: verified, repaired, backed up, restored."""
+"""Tests that verify, repair, backup and restore never write an encrypted ledger to disk in
+plaintext.
+"""
 
 import asyncio
 from pathlib import Path
@@ -77,7 +79,7 @@ def test_it_is_repaired_sealed_and_its_keyring_goes_with_it(lab: Lab, tmp_path: 
         key: value for key, value in stored(lab).items() if key[:1] != b"m" or key == schema.FINAL
     }
     folder = sealed(tmp_path, rows)
-    open_store(folder, [KEY]).close()  # the log becomes a table
+    open_store(folder, [KEY]).close()  # reopening flushes the log to a table file
     table = max((folder / "ledger").glob("*.ldb"))
     flip(table, table.stat().st_size // 2)
     node = RepairTarget(folder, lab.genesis, member=False, keys=[KEY])
@@ -111,7 +113,7 @@ def test_its_backup_is_sealed_too_and_restored_under_another_nodes_key(
 
 
 def test_epochs_come_in_their_order(tmp_path: Path) -> None:
-    """The core counts them as it begins."""
+    """The core numbers the epochs in scan order at startup."""
     keys = [schema.at_height(schema.EPOCH, epoch) for epoch in range(1, 40)]
     store = open_store(tmp_path, [KEY])
     store.write([dict.fromkeys(keys, b"members")])

@@ -1,4 +1,6 @@
-"""A sealed segment says nothing without its key, and opens as what it was written as or not at all."""
+"""Tests that an encrypted segment file reveals nothing without its key, and that any tampering
+makes decryption fail.
+"""
 
 import re
 from pathlib import Path
@@ -34,7 +36,9 @@ def test_a_file_opens_with_its_key_among_others_and_shows_nothing_without() -> N
 
 
 def test_every_file_has_a_data_key_of_its_own() -> None:
-    """So that the one nonce is used once: equal contents under one name never look the same."""
+    """The fixed nonce is therefore used only once per key, and identical files never have the same
+    ciphertext.
+    """
     assert len({seal(PATH.name, PLAIN, OLD)[-len(PLAIN) :] for _ in range(50)}) == 50
 
 

@@ -1,4 +1,6 @@
-"""A ledger in which payments wait and end is verified, executed again, joined, pruned, put back, saved and repaired like any other."""
+"""Tests that verify, re-execute, join, prune, restore, backup and repair work on a ledger with held
+payments.
+"""
 
 import asyncio
 from pathlib import Path
@@ -63,7 +65,9 @@ def test_a_changed_place_of_an_end_is_found(stage: tuple[Waiting, dict[str, Outc
 
 
 def ends_in(ledger: Ledger, began: dict[str, Outcome]) -> dict[str, Status]:
-    """What a reader of this ledger is told of each payment, with the bytes that its payer signed."""
+    """Return the status of each payment as a client reads it from `ledger`, together with the
+    signed transaction.
+    """
     reader, found = LedgerReader(ledger), {}
     for name, outcome in began.items():
         place = reader.locate(AccountId(outcome.account), PaymentId(outcome.id))

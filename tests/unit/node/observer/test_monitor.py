@@ -1,4 +1,4 @@
-"""An observer tells how far it lags, and what it found."""
+"""Tests that an observer reports its lag and its findings."""
 
 import asyncio
 from dataclasses import dataclass, replace

@@ -1,4 +1,6 @@
-"""Members sign that they hold a payment when its client waits for that; whatever they sign, and every vote, rests on the disk."""
+"""Tests that validators sign an acknowledgement of a payment only when a client waits for
+acceptance, and that acknowledgements and votes are sent only once durable.
+"""
 
 from tallystick.consensus.pbft.messages import Vote
 from tallystick.network.wire.transactions.codec import body_id
@@ -35,7 +37,9 @@ def test_members_sign_for_a_payment_whose_client_waits_for_acceptance() -> None:
 
 
 def test_a_client_that_asks_for_acceptance_later_has_its_payment_handed_on_again() -> None:
-    """Two of four run: nothing is ordered, and two holders are enough for acceptance."""
+    """With two of four validators running, nothing is ordered, but two acknowledgements are enough
+    for acceptance.
+    """
     lab = Lab(running=(1, 2))
     raw = lab.pay()
     lab.submit(1, raw, wait=Wait.FINAL)
@@ -85,7 +89,9 @@ def test_who_is_asked_to_sign_for_what_it_holds_in_memory_writes_it_first() -> N
 
 
 def test_a_vote_takes_along_the_bodies_that_it_is_for() -> None:
-    """The rows that waited are in the same write as the vote: whoever PREPAREd a block has its bodies after a crash."""
+    """Pending transactions are stored in the same write as the vote, so a node that sent PREPARE
+    still has the block's transactions after a crash.
+    """
     lab = Lab()
     voter = next(node for node in range(4) if not lab.core(node).leads and node != 1)
     before, lab.box(voter).held = prepared(lab, voter), []
@@ -97,7 +103,7 @@ def test_a_vote_takes_along_the_bodies_that_it_is_for() -> None:
 
 
 def test_nobody_signs_that_it_holds_nothing() -> None:
-    """A frame of a few bytes must not buy a signature and a write."""
+    """An empty frame must not cost the receiver a signature and a disk write."""
     lab = Lab()
     before = len(lab.sent)
     lab.say_bodies(2, 1, Forward(()))

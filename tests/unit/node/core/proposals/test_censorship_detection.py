@@ -1,4 +1,6 @@
-"""A leader that serves others past what waits loses its view; one that only has much to do never does."""
+"""Tests that a leader is replaced if it censors pending transactions, but never just because it is
+busy.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -21,14 +23,17 @@ BUSY = changed(STEADY, view_timeout_ms=600, idle_block_ms=200, block_transaction
 
 @dataclass
 class Censor:
-    """A leader's pool out of which nothing of one bank is taken; of no bank at all when `bank` is None."""
+    """A mempool wrapper that censors one bank's transactions, or all transactions if `bank` is
+    None.
+    """
 
     pool: Mempool
     bank: int | None
 
     def take(self, count: int, work: int) -> list[CheckedBody]:
         for bank, queue in self.pool._queues().items():
-            if self.bank in (None, bank):  # or it would make block after block, in no time at all
+            # claim them, or the leader would propose blocks in a busy loop
+            if self.bank in (None, bank):
                 self.pool.claim([each.body.body_id for each in queue])
         return self.pool.take(count, work)
 
@@ -74,7 +79,9 @@ def test_empty_blocks_while_something_waits_are_no_way_out() -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_no_honest_leader_is_left_however_uneven_the_load(seed: int) -> None:
-    """Small blocks, one bank that floods, others that trickle, and members that hear things late and in another order."""
+    """The run uses small blocks, one bank with heavy traffic, others with light traffic, and
+    delayed and reordered messages.
+    """
     draw = Random(seed)
     lab = Lab(parameters=changed(BUSY, block_transactions_max=draw.choice((2, 3, 8))))
     lab.submit(1, lab.issue(0), lab.issue(1), lab.issue(2))
@@ -99,7 +106,7 @@ def test_what_the_leader_cannot_have_heard_yet_is_not_held_against_it() -> None:
     pool.add(PendingTransaction(body, 1, NodeId(0), b""))
     fair.sent_on(1)
     assert fair.served_by(()) is None
-    fair.sent_on(0)  # so much older came first that there was no room for it
+    fair.sent_on(0)  # older transactions left no space to forward this one
     assert fair.served_by(()) is None
     fair.sent_on(1)
     assert fair.served_by(()) is None
@@ -172,7 +179,7 @@ _LAB: list[Lab] = []
 
 
 def bodies(count: int) -> list[CheckedBody]:
-    """Genuine payments, checked."""
+    """Return `count` valid, verified payments."""
     if not _LAB:
         _LAB.append(Lab(running=()))
     lab = _LAB[0]

@@ -1,4 +1,6 @@
-"""A leader's proposal does not wait for the leader's disk, once a vote of its view is on it: after a restart it leads that view no more."""
+"""Tests that a leader sends proposals without waiting for its disk once one of its votes in that
+view is durable. This is safe because it never resumes leading that view after a restart.
+"""
 
 from collections import Counter
 
@@ -8,7 +10,7 @@ from tests.unit.node.core.lab import Lab
 
 
 def proposals(lab: Lab, leader: int) -> dict[tuple[int, int], set[bytes]]:
-    """(view, height) → the blocks that it has signed there."""
+    """Map each (view, height) to the blocks that `leader` proposed there."""
     found: dict[tuple[int, int], set[bytes]] = {}
     for message in lab.said(leader):
         if isinstance(message, Proposal):
@@ -48,7 +50,9 @@ def test_later_ones_do_not_and_a_crash_costs_nothing_but_the_view() -> None:
 
 
 def test_a_leader_that_is_shown_its_own_view_after_a_restart_does_not_lead_it_again() -> None:
-    """Whoever has the new-view message passes it on; the leader may have proposed there what it has forgotten."""
+    """Any validator can relay the new-view message, but the leader may have forgotten proposals
+    that it made in that view.
+    """
     lab = Lab()
     lab.crash(0)
     lab.pass_time(2_000)

@@ -1,4 +1,6 @@
-"""A block that waits for bodies is looked through once, and again when the last of them has come: not once for each."""
+"""Tests that a block with missing transactions is scanned once initially and again when the last
+one arrives, not once per arrival.
+"""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -14,7 +16,7 @@ from tests.unit.node.core.lab import Lab
 
 LINK = Link(b"\x07" * 32)
 IDS = [BodyId(bytes([each]) * 32) for each in range(5)]
-"""Of five transactions that nobody has."""
+"""The ids of five transactions that no node has."""
 
 
 @dataclass
@@ -22,7 +24,7 @@ class Bench:
     judging: ProposalValidator
     peers: list[NodeId]
     looks: list[BodyId] = field(default_factory=list)
-    """Every question to the pool, which holds nothing."""
+    """Every lookup in the mempool, which is empty."""
 
     def look(self, now_ms: int) -> None:
         assert self.judging._bodies(LINK, IDS, now_ms) is None
@@ -63,7 +65,7 @@ def test_what_is_wanted_wakes_us_when_it_is_due_and_not_before(bench: Bench) -> 
     asked = judging.wants(due_ms, peers, lambda body_id: body_id == IDS[0])
     assert asked is not None
     assert asked[1] == tuple(IDS[1:])
-    assert judging.deadline_ms == due_ms + ASK_AFTER_MS  # of the one that is on its way
+    assert judging.deadline_ms == due_ms + ASK_AFTER_MS  # the deadline of the transaction in flight
     judging.came(IDS[:1])
     assert judging.wants(due_ms + ASK_AFTER_MS, peers, lambda body_id: False) is None
     assert judging.deadline_ms == due_ms + ASK_AGAIN_MS

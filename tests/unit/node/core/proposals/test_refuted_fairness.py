@@ -1,4 +1,6 @@
-"""Nobody can take an honest leader's view by what he keeps from it."""
+"""Regression test that withholding transactions from an honest leader cannot force a view
+change.
+"""
 
 from msgspec.structs import replace
 
@@ -18,8 +20,10 @@ def blocks(lab: Lab, count: int) -> None:
 
 
 def test_what_a_member_keeps_from_the_leader_alone_costs_the_leader_nothing() -> None:
-    """Hostile member 3 gives two followers so much that cannot be ordered yet, that what comes after it is never sent on; then
-    it gives them one payment that the leader does not hear of."""
+    """Malicious validator 3 floods two followers with transactions that cannot be ordered yet, so
+    that later ones are never forwarded. It then sends them one payment that the leader never
+    receives.
+    """
     lab = Lab(parameters=BUSY, running=(0, 1, 2))
     lab.submit(1, lab.issue(0), lab.issue(1), lab.issue(2))
     blocks(lab, 5)

@@ -1,4 +1,6 @@
-"""Every cause of REFUSE and DISAGREE, and everything that only has to wait, through a real replica that hears a hostile leader."""
+"""Tests for block validation on a real replica with a malicious leader: each cause of REFUSE and
+DISAGREE, and each case in which validation waits.
+"""
 
 from collections.abc import Callable
 
@@ -22,7 +24,7 @@ TIMES = replace(STEADY, precision_ms=500, late_ms=5_000, block_transactions_max=
 
 
 class Stage:
-    """Member 1 hears what member 0, the leader, proposes; member 0 makes whatever a test wants."""
+    """A fixture in which validator 1 receives arbitrary proposals from the leader, validator 0."""
 
     def __init__(self) -> None:
         self.lab = Lab(parameters=TIMES)
@@ -39,7 +41,7 @@ class Stage:
         return self.lab.core(1).ledger.height + 1
 
     def block(self, *raws: bytes, at_ms: int | None = None, proposer: int = 0) -> BlockData:
-        """An executed block on the last final one, valid or not."""
+        """Execute a block, valid or not, on top of the last final block and return it."""
         ledger = self.lab.core(0).ledger
         bodies = [checked(self.lab, raw) for raw in raws]
         time_ms = self.lab.now_ms if at_ms is None else at_ms
@@ -183,7 +185,9 @@ def test_a_block_with_a_deadline_too_far_ahead_is_refused(stage: Stage) -> None:
 
 
 def test_a_block_that_orders_something_again_is_refused(stage: Stage) -> None:
-    """The digest was consumed with the first block; the leader's own ledger would not even execute it."""
+    """The first block consumed the digest, so even the leader's own ledger would not execute the
+    second block.
+    """
     lab = Lab(parameters=TIMES)
     raw = lab.issue()
     lab.answer(0, raw)
@@ -258,7 +262,7 @@ def test_a_time_too_far_behind_is_refused_and_one_at_the_bound_is_not(stage: Sta
 
 
 def test_lateness_is_judged_when_the_header_arrives_not_when_its_bodies_do(stage: Stage) -> None:
-    """Slow bodies never make an honest leader late."""
+    """Slow delivery of transaction bodies must not make an honest leader's block count as late."""
     raw = stage.lab.pay()
     stage.propose(stage.block(raw))
     stage.lab.now_ms += TIMES.late_ms + 1_000
@@ -266,7 +270,7 @@ def test_lateness_is_judged_when_the_header_arrives_not_when_its_bodies_do(stage
     assert len(stage.prepared) == 1
 
 
-# -- what is missing ---------------------------------------------------------------------------------------------------
+# -- missing data --
 
 
 def test_a_missing_body_is_asked_for_after_a_moment_of_one_member_after_the_other(
@@ -304,7 +308,9 @@ def test_a_body_that_is_wanted_comes_in_however_full_its_sender_is(stage: Stage)
 
 
 def test_a_known_header_with_another_result_does_not_take_the_layer_away(stage: Stage) -> None:
-    """The leader proposes a block, its child, and in its next view the first header again with a false result."""
+    """The leader proposes a block and its child. In its next view, it proposes the first header
+    again with a wrong result.
+    """
     raw = stage.lab.pay()
     data = stage.block(raw)
     stage.hand_over(raw)

@@ -1,4 +1,6 @@
-"""Members that sign checkpoints, for whole replicas in a lab: the keys are real, so that a verifier outside takes what they make."""
+"""Helpers for test replicas that sign checkpoints. The keys are real, so an external verifier
+accepts the checkpoints.
+"""
 
 from msgspec.structs import replace
 
@@ -12,17 +14,19 @@ KEYS = [bls.SecretKey(bytes([0x21 + node]) * 32) for node in range(10)]
 
 
 def entry(node: int) -> CheckpointKey:
-    """How a member's key enters, in genesis or later."""
+    """Return a validator's checkpoint key with its proof of possession, for genesis or a later
+    change.
+    """
     return CheckpointKey(NodeId(node), KEYS[node].public_key, KEYS[node].prove_possession())
 
 
 def keyed(genesis: Genesis) -> Genesis:
-    """The same network with a key for each of its members."""
+    """Return `genesis` with a checkpoint key for each validator."""
     return replace(genesis, checkpoint_keys=tuple(entry(each.id) for each in genesis.members))
 
 
 def make(*parts: object) -> Replica:
-    """A replica that signs."""
+    """Return a replica that signs checkpoints."""
     replica = Replica(*parts)  # type: ignore[arg-type]
     replica.checkpoints.signer = KEYS[replica.me]
     return replica

@@ -1,4 +1,6 @@
-"""Whole blocks for whoever keeps a ledger's history: as long as they are here, and again once an archive was put back."""
+"""Tests for serving full blocks to history consumers, both before pruning and after an archive is
+restored.
+"""
 
 from pathlib import Path
 
@@ -22,7 +24,9 @@ from tests.unit.node.maintenance.stage import grown, stored
 
 @pytest.fixture(scope="module")
 def lab() -> Lab:
-    """Payments, then so much time with empty blocks that the first may leave."""
+    """Return a network with payments followed by enough idle time that the first blocks can be
+    pruned.
+    """
     lab = grown(replace(STEADY, max_validity_ms=70_000))
     lab.pass_time(560_000)
     return lab

@@ -1,4 +1,6 @@
-"""Catching up under attack: whatever a peer answers, a node believes only what a quorum certified, and asks the next one."""
+"""Tests for catch-up with malicious peers. A node accepts only blocks with a quorum certificate,
+and otherwise tries the next peer.
+"""
 
 from collections.abc import Callable
 
@@ -25,7 +27,9 @@ BLOCKS = 5
 
 @pytest.fixture
 def lab() -> Lab:
-    """Members 0 to 2 have gone on without member 3, which stands at height 1."""
+    """Return a network in which validators 0 to 2 have advanced while validator 3 is still at
+    height 1.
+    """
     lab = Lab()
     lab.cut = {pair for other in (0, 1, 2) for pair in ((3, other), (other, 3))}
     lab.answer(0, lab.issue())
@@ -37,7 +41,9 @@ def lab() -> Lab:
 
 
 def asked(lab: Lab) -> int:
-    """Member 3 learns that it is behind, and asks; whom it asked last."""
+    """Make validator 3 discover that it is behind, and return the last peer from which it requested
+    blocks.
+    """
     certificate = lab.core(0).ledger.blocks.certificate
     assert certificate is not None
     if not lab.core(3).catch_up.behind:
@@ -54,7 +60,7 @@ def asked(lab: Lab) -> int:
 
 
 def run_from(ledger: Ledger, height: int) -> Blocks:
-    """What a member serves that has executed every block."""
+    """Return the block range that a validator with the full history serves from `height`."""
     answer = serve(ledger, height)
     assert isinstance(answer, Blocks)
     return answer
@@ -88,7 +94,7 @@ def with_first(run: Blocks, **changes: object) -> Blocks:
 
 
 def other_network(lab: Lab) -> Blocks:
-    """A genuine run of a network with other rules."""
+    """Return a valid block range from a network with different parameters."""
     stranger = Lab(parameters=replace(lab.genesis.parameters, window_ms=5_000))
     for _ in range(BLOCKS):
         stranger.answer(0, stranger.issue())
@@ -244,7 +250,7 @@ def test_a_silent_member_is_passed_over_after_a_while(lab: Lab) -> None:
 
 
 def test_a_claim_is_never_a_target(lab: Lab) -> None:
-    """CVE-2025-24371: a peer that lowers or raises its claimed height makes nobody wait."""
+    """A peer that misreports its height cannot stall a node (CVE-2025-24371)."""
     lab.say_catch_up(1, 3, claims_without_blocks(lab))
     assert not lab.core(3).catch_up.behind
     lab.pass_time(5 * CATCH_UP_TIMEOUT_MS)
@@ -326,7 +332,7 @@ def test_an_old_question_without_an_answer_does_not_wake_us_before_the_new_targe
     certificate = last(honest(lab))
     behind.toward(certificate, 1_000)
     assert behind.ask(1_000 + SETTLE_MS, [NodeId(0)]) is not None
-    behind.target = None  # what was missing came by votes; the peer never answered
+    behind.target = None  # the missing blocks arrived through consensus; the peer never responded
     now_ms = 1_000 + SETTLE_MS + 2 * CATCH_UP_TIMEOUT_MS
     behind.toward(certificate, now_ms)
     assert behind.ask(now_ms, [NodeId(0)]) is None

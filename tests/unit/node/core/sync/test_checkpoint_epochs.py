@@ -1,4 +1,6 @@
-"""Checkpoints outlive the members that began them: whoever joins brings a key, and its epoch's keys sign and verify."""
+"""Tests that checkpoints continue across validator set changes. Each new validator adds a key, and
+each checkpoint uses the keys of its epoch.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +19,7 @@ def lab_of() -> Epochs:
 
 
 def checkpointed(lab: Epochs, node: int, epoch: int) -> CheckpointDocument:
-    """The first checkpoint of this epoch that the node has, once there is one."""
+    """Wait for `node` to have a checkpoint from `epoch`, and return the first one."""
     for _ in range(20):
         lab.pass_time(500)
         for height in range(1, lab.core(node).ledger.height + 1):
@@ -31,7 +33,9 @@ def checkpointed(lab: Epochs, node: int, epoch: int) -> CheckpointDocument:
 
 
 def test_when_more_than_n_minus_q_founders_are_gone_there_are_checkpoints_still() -> None:
-    """Two of four founders leave: with the keys of genesis alone, no quorum could sign again."""
+    """Two of the four original validators leave, so the genesis keys alone could never form a
+    quorum again.
+    """
     lab = lab_of()
     assert checkpointed(lab, 0, 0).epochs == ()
     settled(lab, 0, lab.activation())
@@ -63,7 +67,8 @@ def test_a_member_whose_key_file_is_another_signs_no_checkpoints_and_votes_on() 
     lab.core(SPARE).checkpoints.signer = KEYS[0]
     settled(lab, 0, lab.activation())
     document = checkpointed(lab, 0, 1)
-    assert document.checkpoint.signers[-1] == 0b0111  # members 0, 2 and 3; the spare comes last
+    # validators 0, 2 and 3; the spare has the last bit
+    assert document.checkpoint.signers[-1] == 0b0111
     assert lab.votes(SPARE)
     assert lab.core(SPARE).halted is None
 

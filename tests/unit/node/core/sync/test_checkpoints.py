@@ -1,4 +1,6 @@
-"""Checkpoints at whole replicas: who signs when, that a share is kept before it leaves, and what a false one costs."""
+"""Tests for checkpoints on full replicas: when validators sign, that a signature share is stored
+before it is sent, and how invalid shares are handled.
+"""
 
 from collections.abc import Callable
 
@@ -34,7 +36,7 @@ def lab_of(members: int = 4, parameters: Parameters = FEW, make_: Callable[..., 
 
 
 def go_to(lab: Lab, height: int) -> None:
-    """One block for each payment."""
+    """Submit one payment per block until the ledger reaches `height`."""
     leader = 0
     while lab.core(leader).ledger.height < height:
         lab.submit(leader, payment(lab))
@@ -63,7 +65,8 @@ def test_each_member_keeps_the_checkpoint_of_a_quorum_and_it_verifies_against_ge
     for node in range(4):
         document, note = lab.core(node).reader.checkpoint(None)
         verdict = verify_checkpoint(document, lab.genesis)
-        # The lab's vote keys are fake, the checkpoint keys are real; notes are checked with real keys elsewhere.
+        # The vote keys are fake here, but the checkpoint keys are real. Other tests verify notes
+        # with real vote keys.
         assert verdict.ok, verdict.failed
         assert (verdict.height, verdict.assurance) == (EVERY, "BFT")
         assert len(note.lines) >= 3
@@ -110,14 +113,14 @@ def test_two_members_of_four_make_none_and_the_share_of_a_third_that_comes_back_
     lab = lab_of(make_=some)
     go_to(lab, EVERY)
     assert kept(lab, 0, EVERY) is None
-    # A member's share that comes late, from the same certified ledger.
+    # Deliver a late share from a validator with the same certified ledger.
     lab.frame(3, 0, Channel.CHECKPOINTS, SHARE.encode(signed_by(lab, 3, EVERY)))
     assert kept(lab, 0, EVERY) is not None
     assert kept(lab, 1, EVERY) is None
 
 
 def signed_by(lab: Lab, node: int, height: int, secret: int | None = None) -> Share:
-    """The share of `node`, signed with its key, or with another's."""
+    """Return the signature share of `node`, signed with its own key or with key `secret`."""
     own = next(share for share in shares(lab, 0) if share.statement.height == height)
     lane, chain = lab.genesis.lane, lab.core(0).ledger.chain
     message = own.statement.message(chain, lane)
@@ -141,7 +144,7 @@ def test_a_false_share_is_named_once_and_does_not_stop_the_others() -> None:
     assert kept(lab, 0, EVERY) is None
     garbage = lab.box(0).notes("peer-garbage")
     assert [event.facts["peer"] for event in garbage] == [1]
-    # The liar's next try is not even looked at: its first one counted.
+    # Only a peer's first share counts, so its second attempt is ignored.
     lab.frame(1, 0, Channel.CHECKPOINTS, SHARE.encode(signed_by(lab, 1, EVERY)))
     assert kept(lab, 0, EVERY) is None
     lab.frame(3, 0, Channel.CHECKPOINTS, SHARE.encode(signed_by(lab, 3, EVERY)))
@@ -280,11 +283,11 @@ def test_a_note_needs_the_lines_of_a_quorum() -> None:
     _, note = lab.core(0).reader.checkpoint(EVERY)
     members = MemberSet.from_genesis(lab.genesis)
     with pytest.raises(Refused):
-        check_note(note, lab.genesis, members)  # the lab's vote keys are not Ed25519's
+        check_note(note, lab.genesis, members)  # the fake vote keys are not Ed25519 keys
 
 
 def test_a_ledger_that_is_made_again_speaks_of_no_height_twice() -> None:
-    """Repair keeps our newest share and takes the blocks from the peers once more."""
+    """A repair keeps the node's latest share and downloads the blocks from peers again."""
     lab = lab_of()
     go_to(lab, 2 * EVERY)
     said = lab.box(2).store.get(schema.CHECKPOINT_SAID)

@@ -1,4 +1,6 @@
-"""Evidence that a member found survives its crash, is told to readers, and cannot fill its disk."""
+"""Tests that equivocation evidence survives a crash, is available to clients, and cannot fill the
+disk.
+"""
 
 from msgspec.structs import replace
 
@@ -51,7 +53,9 @@ def test_evidence_is_told_and_outlives_a_crash() -> None:
 
 
 def test_a_spare_that_lies_in_its_epoch_is_told_with_the_change_that_made_it_a_member() -> None:
-    """Told before a crash and after it; and a member that lied before the change is told without it."""
+    """The evidence is the same before and after a crash. Evidence from before the validator set
+    change does not include that change.
+    """
     lab = Epochs(real=True)
     lie(lab, 3, 2, lab.core(2).ledger.height + 1)
     closing = settled(lab, 2, lab.activation())

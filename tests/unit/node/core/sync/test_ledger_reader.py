@@ -1,4 +1,6 @@
-"""What readers are told of one block, whichever way they ask, and after its trees are forgotten, too."""
+"""Tests that all ways of querying a block return consistent results, including after its Merkle
+trees are evicted from the cache.
+"""
 
 import pytest
 
@@ -11,7 +13,7 @@ PAYMENTS = 21
 
 @pytest.fixture
 def lab() -> Lab:
-    """A block of many payments, then one more block."""
+    """Return a network with a block of many payments, followed by one more block."""
     lab = Lab()
     lab.answer(0, lab.issue(amount_minor=20_000))
     lab.submit(0, *[lab.pay(amount_minor=1) for _ in range(PAYMENTS)])

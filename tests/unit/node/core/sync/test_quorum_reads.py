@@ -1,4 +1,6 @@
-"""Readers who want to be sure that this node is not behind: rounds, and whole replicas of both engines."""
+"""Tests for quorum reads, which guarantee that a node is not behind. They cover the round logic and
+full replicas with both engines.
+"""
 
 from collections.abc import Callable
 
@@ -45,7 +47,9 @@ def test_a_round_without_an_answer_is_asked_again_and_its_late_answer_still_coun
 
 
 def test_an_answer_of_the_last_epoch_serves_nobody_in_this_one() -> None:
-    """The blocks of the new members may already stand above an index that the old ones gave."""
+    """The new validator set may already have finalized blocks above an index that the old set
+    returned.
+    """
     reads = QuorumReads(1_000)
     reads.ask(1)
     first = reads.round_due(1_000, 0)
@@ -81,7 +85,7 @@ def network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
     def make() -> Lab:
         lab = Lab()
-        lab.pass_time(3_000)  # Raft elects
+        lab.pass_time(3_000)  # allow time for a Raft election
         lab.hear(leader_of(lab), ClientGone(0))
         return lab
 
@@ -93,7 +97,7 @@ def leader_of(lab: Lab) -> int:
 
 
 def settle(lab: Lab, node: int) -> int:
-    """One issue handed in at a node, final there; the height."""
+    """Submit one issuance to `node`, wait until it is final there, and return the height."""
     before = lab.core(node).ledger.height
     lab.submit(node, lab.issue())
     lab.pass_time(200)
@@ -103,7 +107,7 @@ def settle(lab: Lab, node: int) -> int:
 
 
 def isolate(lab: Lab, node: int) -> None:
-    """Nobody's connection breaks, but nothing arrives: the node cannot know it."""
+    """Silently drop all messages to and from `node` without closing its connections."""
     for other in range(4):
         if other != node:
             lab.cut |= {(node, other), (other, node)}
@@ -171,7 +175,9 @@ def test_a_reader_who_went_is_not_asked_for(network: Callable[[], Lab]) -> None:
 def test_a_leader_that_hands_over_is_followed_within_one_round_trip(
     network: Callable[[], Lab],
 ) -> None:
-    """No clock moves: leadership goes by messages alone, so a restart of the leader costs no time-out."""
+    """The clock does not advance. Leadership transfer needs only messages, so restarting the leader
+    does not cost a timeout.
+    """
     lab = network()
     old = leader_of(lab)
     settle(lab, old)
@@ -199,7 +205,9 @@ def test_a_member_that_does_not_lead_hands_nothing_over(network: Callable[[], La
 
 @pytest.mark.parametrize("clock_ms", [-2_000, 2_000])
 def test_an_answer_to_a_question_of_an_earlier_life_serves_nobody(clock_ms: int) -> None:
-    """The clock was set while the node was down, so the earlier life's rounds are later ones, or earlier ones."""
+    """The clock was adjusted while the node was down, so round numbers from before the restart may
+    be higher or lower than the new ones.
+    """
     before = QuorumReads(10_000)
     before.ask(1)
     asked = before.round_due(10_000, 0)

@@ -1,4 +1,4 @@
-"""Refuted: that whoever asks a few bytes can never halt the node that answers."""
+"""Regression tests that a small catch-up request cannot halt the node that serves it."""
 
 from types import SimpleNamespace
 
@@ -21,11 +21,13 @@ from tallystick.node.core.sync.block_outlines import BLOCK_BYTES, PART_BYTES, ou
 from tests.unit.node.core.lab import Lab
 
 LONG = 9
-"""The last block before the long run."""
+"""The height of the last block before the long range."""
 
 
 def long_chain() -> Lab:
-    """Member 3 is down from the first block on."""
+    """Return a network with a long chain, in which validator 3 has been down since the first
+    block.
+    """
     lab = Lab()
     lab.crash(3)
     lab.answer(0, lab.issue())
@@ -42,7 +44,7 @@ def run_of(ledger: Ledger, first: int, last: int) -> Blocks:
 
 
 def forgetful(lab: Lab, *runs: Blocks) -> None:
-    """Member 3 has nothing, and member 0 gives it these runs."""
+    """Start validator 3 with an empty ledger and deliver `runs` to it from validator 0."""
     lab.start(3)
     for run in runs:
         lab.core(3).catch_up.owing.add(lab.box(0).node)
@@ -50,7 +52,7 @@ def forgetful(lab: Lab, *runs: Blocks) -> None:
 
 
 def bounded(monkeypatch: pytest.MonkeyPatch, frame_bytes: int) -> None:
-    """Frames so small that this chain plays the part of a long one."""
+    """Lower the catch-up frame limit so that this short chain behaves like a long one."""
     most = list(frames._PAYLOAD_BYTES_MAX)
     most[Channel.CATCH_UP] = frame_bytes
     monkeypatch.setattr(frames, "_PAYLOAD_BYTES_MAX", tuple(most))
@@ -59,7 +61,9 @@ def bounded(monkeypatch: pytest.MonkeyPatch, frame_bytes: int) -> None:
 
 
 def test_a_long_run_behind_others_is_served_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A run keeps only its last certificate. Together with the blocks before it, it may be longer than a frame."""
+    """A block range keeps only its last certificate. Combined with the preceding blocks, it may
+    exceed the frame limit.
+    """
     lab = long_chain()
     ledger = lab.core(0).ledger
     early, late = run_of(ledger, 1, LONG), run_of(ledger, LONG + 1, ledger.height)
@@ -85,7 +89,9 @@ def test_a_run_that_could_never_be_served_on_is_not_taken(monkeypatch: pytest.Mo
 
 
 def test_an_answers_frame_is_counted_whole_whatever_the_blocks_hold() -> None:
-    """A run under one certificate whose outlines come near to the bound of a frame, from below and from above."""
+    """Use a range under one certificate whose block outlines are just below and just above the
+    frame limit.
+    """
     lab = Lab()
     lab.answer(0, lab.issue())
     lab.answer(0, lab.pay())

@@ -1,5 +1,6 @@
-"""A backup is a whole ledger or it is refused, whichever byte of it was touched; what is restored proves its state root and
-cannot vote twice."""
+"""Tests for backup and restore. A backup with any changed byte is rejected. A restored ledger
+verifies its state root and cannot double-sign.
+"""
 
 import re
 import shutil
@@ -60,7 +61,7 @@ def lab() -> Lab:
 
 @pytest.fixture(scope="module")
 def backup(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Of member 0's ledger, in three segments."""
+    """Return a backup of validator 0's ledger, in three segments."""
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr("tallystick.node.maintenance.backup.writer.SEGMENT_BYTES", 3_000)
         return made(lab, tmp_path_factory.mktemp("made") / "backup", stored(lab))
@@ -68,7 +69,9 @@ def backup(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def tiny(tmp_path_factory: pytest.TempPathFactory) -> tuple[Lab, Path]:
-    """A network of one member with one issue, and its backup: small enough to touch every byte."""
+    """Return a one-validator network with one issuance, and a backup small enough to corrupt every
+    byte in turn.
+    """
     lab = Lab(members=1)
     lab.answer(0, lab.issue())
     with pytest.MonkeyPatch.context() as patched:
@@ -90,21 +93,21 @@ def made(
 
 
 def taken(lab: Lab, backup: Path) -> None:
-    """Every check of a restore, in memory. `OperationalError` names what does not hold."""
+    """Run all restore checks in memory. Raise `OperationalError` if one fails."""
     manifest, store = read_manifest(backup), MemoryStore()
     fill(store, backup, manifest, lab.genesis)
     prove(store, manifest, lab.genesis, Depth.MERKLE, check_vote=lab.keys.verify)
 
 
 def put(path: Path, at: int, data: bytes) -> None:
-    """Into the file as it is: to write it whole costs milliseconds."""
+    """Overwrite bytes in place, because rewriting the whole file takes milliseconds."""
     with path.open("r+b") as file:
         file.seek(at)
         file.write(data)
 
 
 def bytes_hold(backup: Path) -> None:
-    """The first part of `taken`, without the ledger: quick enough to be asked at every byte."""
+    """Run only the file checks of `taken`, which are fast enough to repeat for every byte."""
     manifest = read_manifest(backup)
     read_file(backup, manifest.files[0])
     for _ in rows_of(backup, manifest):
@@ -193,11 +196,11 @@ def test_two_swapped_bytes_and_two_swapped_files_are_refused(
         taken(lab, copy)
 
 
-# -- whoever writes files can write a manifest, too --------------------------------------------------------------------
+# -- an attacker who can write the files can also write the manifest --
 
 
 def forged(lab: Lab, folder: Path, rows: dict[bytes, bytes], **claims: object) -> Path:
-    """A backup with a manifest that fits, of rows that no quorum certified."""
+    """Write a backup of uncertified rows with a matching manifest."""
     made(lab, folder, rows)
     manifest = sealed(replace(read_manifest(folder), **claims)) if claims else None
     if manifest is not None:
@@ -206,7 +209,7 @@ def forged(lab: Lab, folder: Path, rows: dict[bytes, bytes], **claims: object) -
 
 
 def richer(rows: dict[bytes, bytes]) -> dict[bytes, bytes]:
-    """One more minor unit on the first account that has any."""
+    """Return `rows` with one minor unit added to the first account that has a balance."""
     for key in sorted(key for key in rows if key.startswith(schema.ACCOUNT)):
         height, seed, value = msgspec.msgpack.decode(rows[key])
         account = Account.decode(value, seed)
@@ -291,7 +294,7 @@ def test_promises_are_not_let_in_by_a_backup(lab: Lab, tmp_path: Path) -> None:
         taken(lab, folder)
 
 
-# -- writing one -------------------------------------------------------------------------------------------------------
+# -- creating a backup --
 
 
 def test_an_interrupted_backup_is_none_and_its_folder_may_be_used_again(
@@ -346,7 +349,7 @@ def test_a_snapshot_of_a_store_that_is_written_to_is_of_one_instant(
         next(under_way)
 
 
-# -- on the wire -------------------------------------------------------------------------------------------------------
+# -- streaming a backup --
 
 
 def pieces(lab: Lab) -> bytes:
@@ -451,14 +454,14 @@ def answer_to(lab: Lab, frame: bytes) -> bytes:
 
 
 class PowerLost(Exception):
-    """In the middle of it."""
+    """A simulated power failure."""
 
 
 def test_a_restore_that_loses_power_anywhere_is_done_again(
     lab: Lab, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_write, real_rename, real_sync = LevelStore.write, Path.rename, sync_folder
-    ours = threading.get_ident()  # other threads may write as well; their steps do not count
+    ours = threading.get_ident()  # count only this thread's writes
     for stop_at in range(1, 20):
         folder, steps = tmp_path / str(stop_at), [0]
 

@@ -1,4 +1,6 @@
-"""A ledger that was joined from a snapshot is looked after like any other, and says what it never had."""
+"""Tests that maintenance operations work on a ledger joined from a snapshot, and that it reports
+which data it never had.
+"""
 
 import asyncio
 from pathlib import Path
@@ -46,7 +48,9 @@ def test_its_backup_proves_the_root_and_says_where_transactions_begin(
 def test_transactions_that_are_lost_are_not_taken_for_a_snapshot(
     lab: Lab, rows: dict[bytes, bytes]
 ) -> None:
-    """The row says from where on blocks are whole; below it only what took no id must be there."""
+    """A row records the height from which blocks are complete. Below it, only transactions that
+    used no id must be present.
+    """
     bare = {**stored(lab), **{key: rows[key] for key in table(rows, schema.BLOCK)}}
     found = looked(lab, bare, Depth.MERKLE).findings
     assert {each.what for each in found} == {"some of its transactions are missing"}
@@ -96,7 +100,7 @@ def test_compared_with_an_executed_one_it_is_the_same(lab: Lab, rows: dict[bytes
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_a_bank_with_an_empty_disk_joins_under_its_spare_id_and_votes(engine: str) -> None:
-    """Twice: within the epoch of genesis, and once more after the members have changed."""
+    """The bank joins twice: in the genesis epoch, and again after the validator set has changed."""
     lab = Epochs(running=(0, 1, 2, 3)) if engine == "pbft" else raft_lab()
     lab.crash(SPARE)
     settled(lab, 0, lab.issue())
@@ -111,7 +115,7 @@ def test_a_bank_with_an_empty_disk_joins_under_its_spare_id_and_votes(engine: st
     assert lab.core(SPARE).votes
     assert lab.core(SPARE).ledger.blocks.whole_from > 1
     lab.crash(1)
-    lab.crash(3)  # three of four are needed now
+    lab.crash(3)  # all three remaining validators are needed for a quorum
     for node in (0, 2, SPARE):
         settled(lab, node, lab.pay())
     lab.pass_time(3_000)

@@ -1,4 +1,6 @@
-"""A snapshot in which anything was changed, left out or swapped is refused with a reason, and its source is named."""
+"""Tests that a snapshot with changed, missing or reordered data is rejected with a reason and the
+name of its source.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -38,7 +40,7 @@ def lab() -> Lab:
     return grown()
 
 
-# -- liars -----------------------------------------------------------------------------------------------------------
+# -- malicious sources --
 
 
 def _outlines(change: Callable[[Outlines], Outlines]) -> Spoil:
@@ -111,7 +113,7 @@ LIES: dict[str, Spoil] = {
 @pytest.mark.parametrize("lie", LIES)
 def test_a_lying_member_is_named_and_another_one_is_asked(lab: Lab, lie: str) -> None:
     named: dict[NodeId, str] = {}
-    for turn in range(3):  # whoever is asked first
+    for turn in range(3):  # vary which validator is tried first
         store, attempt = joined(lab, Members(lab, m0=LIES[lie]), turn)
         equals_executed(lab, store)
         named |= attempt.dropped
@@ -148,7 +150,9 @@ SILENCES: dict[str, Spoil] = {
 
 @pytest.mark.parametrize("silence", SILENCES)
 def test_a_silent_member_keeps_nobody_out(lab: Lab, silence: str) -> None:
-    """Connected, and of no use: that costs one question's patience, whoever is asked first."""
+    """A connected but unresponsive validator costs one request timeout, regardless of which
+    validator is tried first.
+    """
     for turn in range(3):
         members = Members(lab, m0=SILENCES[silence])
         store, attempt = joined(lab, members, turn)
@@ -159,13 +163,15 @@ def test_a_silent_member_keeps_nobody_out(lab: Lab, silence: str) -> None:
 
 
 def test_a_silent_member_is_no_word_that_there_are_no_blocks(lab: Lab) -> None:
-    """With the others out of reach, nobody begins at genesis because one says nothing."""
+    """If the other validators are unreachable, one validator's silence must not make the node start
+    from genesis.
+    """
     with pytest.raises(OperationalError, match="no validator can currently supply"):
         joined(lab, Members(lab, (0,), m0=SILENCES["it says nothing"]))
 
 
 def changed(data: bytes) -> list[bytes]:
-    """Every byte changed, every shorter one, and halves swapped."""
+    """Return variants of `data`: each byte changed, each truncation, and the two halves swapped."""
     middle = len(data) // 2
     return [
         *(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))),

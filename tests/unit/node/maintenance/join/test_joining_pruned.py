@@ -1,4 +1,6 @@
-"""A network whose members have no old blocks any more: who joins begins where they do, and believes no horizon either."""
+"""Tests for joining a network whose validators have pruned old blocks. The new node starts at their
+pruning boundary, but does not take it on trust.
+"""
 
 import asyncio
 from pathlib import Path
@@ -40,7 +42,7 @@ from tests.unit.node.maintenance.stage import grown, looked, stored
 
 
 def forget(lab: Lab, node: int, folder: Path) -> None:
-    """All that this member may."""
+    """Prune all eligible blocks on `node`."""
     box = lab.box(node)
     next_gone = archiving(box.store, lab.genesis, lambda: Archive(folder / str(node)), 0)
     while (gone := next_gone()) is not None:
@@ -94,7 +96,9 @@ def test_a_false_horizon_is_named_and_another_members_is_taken(lab: Lab) -> None
 
 
 def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(lab: Lab) -> None:
-    """His horizon is a true one, and no honest member has it."""
+    """The malicious validator's pruning boundary is a real block, but no honest validator has
+    pruned that far.
+    """
     ledger = lab.core(0).ledger
     last = ledger.block(ledger.height - 1)
     assert last is not None
@@ -114,7 +118,7 @@ def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(l
 
 @pytest.fixture(scope="module")
 def seven() -> Lab:
-    """Four members at genesis, of which one may lie, and seven today, of which two may."""
+    """Return a network that has grown from four validators (f = 1) to seven (f = 2)."""
     lab = Epochs(parameters=SHORT)
     joining = (4, 5, 6)
     for node in joining:
@@ -131,7 +135,9 @@ def seven() -> Lab:
 
 
 def too_late(lab: Lab) -> Spoil:
-    """Says that its blocks begin just below the last one. That block is a true one, and every member vouches for it."""
+    """Return a malicious source that claims to have pruned all but the last block. Its boundary is
+    a real block that every validator confirms.
+    """
     ledger = lab.core(0).ledger
     last = ledger.block(ledger.height - 1)
     assert last is not None
@@ -152,7 +158,9 @@ def too_late(lab: Lab) -> Spoil:
 def test_as_many_liars_as_a_grown_network_bears_keep_nobody_out(
     seven: Lab, here: tuple[int, ...], turn: int
 ) -> None:
-    """With fewer members at hand, a liar's horizon is taken first, and given up once the last block shows that it is too late."""
+    """With fewer validators reachable, the malicious boundary is accepted at first, then discarded
+    when the last block shows that it is too recent.
+    """
     lie = too_late(seven)
     store, _ = joined(seven, Members(seven, tuple(here), _5=lie, _6=lie), turn)
     assert first_of(store) == 1

@@ -1,4 +1,6 @@
-"""A ledger from a snapshot is the ledger that execution gives, but for transactions; whoever lies about it is named and passed over."""
+"""Tests that joining from a snapshot produces the same ledger as execution, apart from transaction
+bodies, and that dishonest sources are reported and skipped.
+"""
 
 import asyncio
 from pathlib import Path
@@ -93,7 +95,9 @@ def test_whoever_joined_gives_the_same_outlines_on(lab: Lab) -> None:
 
 
 def test_a_joined_node_goes_on_with_the_network_and_stays_equal() -> None:
-    """Windows of deadlines pass meanwhile, so nothing that they need may have been left out."""
+    """Expiry windows close during the test, so the snapshot must contain everything that closing
+    needs.
+    """
     lab = grown()
     store, _ = joined(lab, Members(lab))
     below = lab.core(0).ledger.height
@@ -181,7 +185,9 @@ def test_a_state_that_was_begun_is_gone_on_with_where_it_stopped(
 def test_a_power_cut_while_a_state_is_given_up_blames_nobody(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Some of its rows are gone then: who goes on with the rest would find the source a liar in the end."""
+    """Some rows of the discarded state are already deleted. Resuming with the rest would wrongly
+    blame the source.
+    """
     monkeypatch.setattr("tallystick.network.wire.bounds.STATE_CHUNK_BYTES", 200)
     monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_import.ROWS_DELETED_AT_ONCE", 2)
     members = Members(lab, (0,))
@@ -214,7 +220,9 @@ def test_joiners_share_one_budget_and_wait_for_it(lab: Lab) -> None:
 
 
 def test_who_asks_more_often_has_no_more_of_it(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One asks every millisecond, the other once in twenty: both have the same share, and together no more than one alone."""
+    """One peer sends a request every 1 ms and the other every 20 ms. They get equal shares, and
+    together no more than a single peer would.
+    """
     monkeypatch.setattr("tallystick.node.core.sync.snapshot_server.READ_BYTES_PER_MS", 16)
     ledger, snapshots, asked = lab.core(0).ledger, Snapshots(), OutlinesRequest(1, 2**62)
     had = {NodeId(1): 0, NodeId(2): 0}
@@ -228,7 +236,9 @@ def test_who_asks_more_often_has_no_more_of_it(lab: Lab, monkeypatch: pytest.Mon
 
 
 def test_large_rows_cost_less_of_the_budget_than_small_ones(lab: Lab) -> None:
-    """What reading costs is the row: a window of many payments comes four times as fast as as many bytes of accounts."""
+    """Read cost depends mostly on the row count. A window with many payments is served four times
+    as fast as the same number of bytes of accounts.
+    """
     waits = []
     for row_bytes in (100, 22_000):
         store = MemoryStore()
@@ -314,7 +324,7 @@ def test_what_was_executed_and_is_not_final_is_in_no_snapshot() -> None:
     equals_executed(lab, store)
 
 
-# -- what is not there -----------------------------------------------------------------------------------------------
+# -- data below the snapshot --
 
 
 def test_what_is_below_the_snapshot_is_answered_with_its_reason(lab: Lab) -> None:
@@ -335,7 +345,8 @@ def test_what_is_below_the_snapshot_is_answered_with_its_reason(lab: Lab) -> Non
     assert refused.value.reason is RejectReason.BELOW_SNAPSHOT
     assert refused.value.facts == {"height": place.height, "whole_from": ledger.height + 1}
     bundles = [each.bundle(place.height, [place.index]) for each in (reader, executed)]
-    mine, theirs = map(BUNDLE.decode, bundles)  # whoever has the transaction gets its receipt
+    # a client that has the transaction can still get its receipt
+    mine, theirs = map(BUNDLE.decode, bundles)
     assert mine.items == theirs.items
     assert mine.block.header == theirs.block.header
     answer = serve(ledger, 1)

@@ -1,4 +1,6 @@
-"""An archive is looked at where it lies: alone, and with the ledger that stands on it."""
+"""Tests for verifying an archive in place, both on its own and together with the ledger that
+continues it.
+"""
 
 from pathlib import Path
 

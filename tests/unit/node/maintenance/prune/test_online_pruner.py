@@ -1,4 +1,6 @@
-"""A running node prunes by itself: through its own core and its one writer, whatever the power does, and it settles on."""
+"""Tests for pruning on a running node. Pruning goes through the node's core and its single writer,
+survives power failures and does not interrupt settlement.
+"""
 
 import asyncio
 import threading
@@ -43,14 +45,14 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def lab() -> Lab:
-    """Payments whose ids are free again."""
+    """Return a network with payments whose ids have become reusable."""
     lab = grown(SHORT)
     lab.pass_time(430_000)
     return lab
 
 
 def settled_long_ago() -> tuple[Lab, Transfer]:
-    """A payment whose id is free again."""
+    """Return a network and a settled payment whose id has become reusable."""
     lab = grown(SHORT)
     first = lab.transfer(valid_until_ms=lab.now_ms + 5_000)
     assert lab.answer(0, lab.sign(first, 0)).state == "final"
@@ -59,7 +61,7 @@ def settled_long_ago() -> tuple[Lab, Transfer]:
 
 
 def step(lab: Lab, node: int, archive: Archive) -> bool:
-    """What `Pruner` does, once."""
+    """Run one iteration of `Pruner`."""
     may_be_retaken = lab.core(node).ledger.state.ids.may_be_retaken
     gone = archiving(lab.box(node).store, lab.genesis, lambda: archive, 0, may_be_retaken)()
     if gone is None:
@@ -97,7 +99,9 @@ def test_it_leaves_what_the_command_leaves_and_the_network_settles_on(
 def test_a_payment_of_long_ago_that_is_handed_in_again_is_not_said_to_be_merely_late(
     lab: Lab, tmp_path: Path
 ) -> None:
-    """Its id is free, so whoever heard "past its deadline" might sign it anew, and pay twice."""
+    """The id is reusable, so a client that is told "past its deadline" might sign the payment again
+    and pay twice.
+    """
     old = lab.core(1).reader.receipt(2, 0).transaction
     while step(lab, 0, Archive(tmp_path)):
         pass
@@ -129,7 +133,9 @@ def test_a_power_cut_before_the_disk_had_it_begins_the_same_piece_again(
 
 
 def test_ids_are_looked_up_only_where_somebody_may_have_taken_them_again(lab: Lab) -> None:
-    """A process that has seen every block since they were free knows better, and saves a read of the disk for each payment."""
+    """A process that has seen every block since the ids became reusable can skip one disk read per
+    payment.
+    """
     ledger, store = lab.core(0).ledger, MemoryStore(stored(lab))
     block = ledger.block(1)
     assert block is not None
@@ -167,7 +173,9 @@ def test_an_id_that_is_taken_again_while_its_first_block_leaves_stays_taken(tmp_
 
 
 def test_an_id_stays_taken_though_who_took_it_again_stood_far_above_the_last_final_block() -> None:
-    """A member that hears its leader alone executes dozens of blocks that are not final yet."""
+    """A validator that receives messages only from its leader executes dozens of blocks that are
+    not final yet.
+    """
     lab, first = settled_long_ago()
     leader = next(node for node in range(4) if lab.core(node).leads)
     late = (leader + 1) % 4
@@ -211,7 +219,7 @@ def test_an_id_that_was_taken_again_before_its_first_block_leaves_stays_taken(
     assert taken == lab.core(1).ledger.state.ids.taken_by(key)
 
 
-# -- the part of the process -------------------------------------------------------------------------------------------
+# -- the background task --
 
 
 async def until(done: Callable[[], bool]) -> None:
@@ -269,8 +277,8 @@ def test_pieces_are_forgotten_in_order_and_trouble_is_tried_again(
 def test_it_rests_unless_blocks_come_faster_than_they_leave(
     monkeypatch: pytest.MonkeyPatch, gone: PendingDeletions | None, pauses_s: float
 ) -> None:
-    """Under a load that leaves it little of the machine a fixed rest would let the disk fill."""
-    clock = iter((0.0, 10.0, 10.0))  # a piece takes ten seconds
+    """Under heavy load, a fixed pause between pruning steps would let the disk fill up."""
+    clock = iter((0.0, 10.0, 10.0))  # one step takes ten seconds
     monkeypatch.setattr(online_pruner, "time", SimpleNamespace(monotonic=lambda: next(clock)))
     part = Pruner(lambda: gone, lambda pairs, read_at: None, 600.0)
     assert asyncio.run(part.piece()) == pauses_s
@@ -300,7 +308,7 @@ def test_it_stops_only_once_nobody_reads_the_database_any_more() -> None:
 
 
 def issue_in_time(network: RealNetwork, token: str, number: int) -> None:
-    """Have an issue ordered. It is valid for a second only, so it is signed anew if the machine took longer."""
+    """Order an issuance. It is valid for only one second, so sign it again if it expires first."""
     while True:
         reply = network.edge.submit(token, network.issue(1_000, number), wait="final")
         if reply.status != 400 or reply.code != "PAST_DEADLINE":

@@ -1,4 +1,6 @@
-"""Old blocks go into an archive and come back; nothing that anybody can still rest on is lost, and no byte of an archive is believed."""
+"""Tests for archiving and restoring old blocks. Data that is still needed is never lost, and
+archives are verified before use.
+"""
 
 import re
 import resource
@@ -40,7 +42,9 @@ SEALED_OR_NOT = pytest.mark.parametrize("keys", [(), (KEY,)], ids=["clear", "sea
 
 @pytest.fixture(scope="module")
 def lab() -> Lab:
-    """Payments, then so much time with empty blocks that their ids are free again; one more, and its id is not."""
+    """Return a network with old payments whose ids are reusable, and one recent payment whose id is
+    not.
+    """
     lab = grown(SHORT)
     lab.pass_time(430_000)
     assert lab.answer(0, lab.pay(valid_until_ms=lab.now_ms + 5_000)).state == "final"
@@ -68,7 +72,7 @@ def pruned(lab: Lab, archive: Path, keys: Keys = ()) -> MemoryStore:
 
 
 def place_of_the_last(lab: Lab) -> tuple[int, int]:
-    """Of the one payment whose id is still taken."""
+    """Return the position of the only payment whose id is still reserved."""
     return max(schema.place_in(row, 32)[:2] for row in table(stored(lab), schema.TAKEN).values())
 
 
@@ -229,7 +233,9 @@ def test_a_damaged_block_is_not_archived(lab: Lab, tmp_path: Path) -> None:
 def test_a_file_that_cannot_be_opened_does_not_stop_pruning_for_ever(
     lab: Lab, tmp_path: Path, what: str
 ) -> None:
-    """Power was lost between the file and the first deletion, and before the next start the key was changed, or the disk rotted."""
+    """Power fails after the archive file is written but before the first deletion. The key then
+    changes, or the file is corrupted, before the next start.
+    """
     pruned(lab, tmp_path, (KEY,))
     if what == "rot":
         put(min(tmp_path.iterdir()), 90, b"\xff\xff")
@@ -241,7 +247,7 @@ def test_a_file_that_cannot_be_opened_does_not_stop_pruning_for_ever(
 
 
 def test_a_full_disk_keeps_nothing_of_a_file_that_did_not_fit(lab: Lab, tmp_path: Path) -> None:
-    """A running node tries again every minute, by then with more blocks and so under another name."""
+    """A running node retries every minute, with more blocks and therefore a different file name."""
     store, before = MemoryStore(stored(lab)), stored(lab)
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1_000, hard))
@@ -257,7 +263,7 @@ def test_a_full_disk_keeps_nothing_of_a_file_that_did_not_fit(lab: Lab, tmp_path
 def test_a_ledger_that_came_anew_from_others_leaves_the_archive_as_it_is(
     lab: Lab, tmp_path: Path
 ) -> None:
-    """They may have given another certificate for the same block, such as that of its child."""
+    """Peers may have supplied a different certificate for the same block, such as its child's."""
     pruned(lab, tmp_path)
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     second, third = lab.core(0).ledger.block(2), lab.core(0).ledger.block(3)
@@ -270,14 +276,16 @@ def test_a_ledger_that_came_anew_from_others_leaves_the_archive_as_it_is(
     after = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     assert after.items() > before.items()
     assert [name[-6:] for name in after.keys() - before.keys()] == ["-2.seg"]
-    prune(MemoryStore(anew), lab.genesis, archive)  # once more, as after a power cut
+    prune(MemoryStore(anew), lab.genesis, archive)  # repeat, as after a power failure
     assert len(list(tmp_path.iterdir())) == len(after)
     assert back(lab, store, archive).first == 1
     assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
 def test_an_archive_comes_back_under_a_ledger_that_others_gave(lab: Lab, tmp_path: Path) -> None:
-    """The last block that went bears its child's certificate, and in the ledger that came anew the child bears another."""
+    """The last archived block has its child's certificate, but the child has a different
+    certificate in the re-downloaded ledger.
+    """
     first = prune(MemoryStore(stored(lab)), lab.genesis, Archive(tmp_path / "once")).first
 
     def bearing_its_childs(height: int) -> dict[bytes, bytes]:
@@ -298,7 +306,9 @@ def test_an_archive_comes_back_under_a_ledger_that_others_gave(lab: Lab, tmp_pat
 def test_a_file_that_a_longer_one_has_overtaken_keeps_nothing_out(
     lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two small files, then a ledger that was made anew and let the same blocks go at once."""
+    """The archive has two small files. A rebuilt ledger then archives the same blocks in a single
+    file.
+    """
     monkeypatch.setattr(pruner, "SEGMENT_BYTES", SEGMENT_BYTES)
     archive, small = Archive(tmp_path), MemoryStore(stored(lab))
     for newest in (1, 2):
@@ -314,7 +324,7 @@ def test_a_file_that_a_longer_one_has_overtaken_keeps_nothing_out(
 def test_blocks_whose_transactions_were_never_here_come_back_as_they_were(
     lab: Lab, tmp_path: Path
 ) -> None:
-    """They are what the whole blocks below them stand on."""
+    """These block outlines are needed to verify the full blocks below them."""
     store, _ = joined(lab, Members(lab))
     before = store.snapshot()
     done = prune(store, lab.genesis, Archive(tmp_path))

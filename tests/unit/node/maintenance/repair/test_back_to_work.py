@@ -1,4 +1,6 @@
-"""A repaired member takes its place again: it remembers what it signed, catches up, and payments settle with its vote."""
+"""Tests that a repaired validator rejoins consensus: it remembers what it signed, catches up and
+votes on new blocks.
+"""
 
 import asyncio
 from pathlib import Path
@@ -19,7 +21,7 @@ from tests.unit.node.maintenance.stage import Peer, grown, stored
 
 @pytest.mark.parametrize("height", [1, 4, 7])
 def test_a_repaired_member_votes_on(tmp_path: Path, height: int) -> None:
-    """Whichever of its blocks was lost, the last one too, while the others went on."""
+    """Any of its blocks may be lost, including the last, while the other validators continue."""
     lab: Lab = grown()
     lab.crash(3)
     rows = lab.box(3).store.snapshot()
@@ -40,11 +42,11 @@ def test_a_repaired_member_votes_on(tmp_path: Path, height: int) -> None:
 
 
 def votes_on(lab: Lab, rows: dict[bytes, bytes]) -> None:
-    """Member 3 starts with these rows, and payments settle with its vote."""
+    """Start validator 3 with `rows` and assert that payments settle with its vote."""
     lab.box(3).store = MemoryStore(rows)
     lab.start(3)
     lab.settle()
-    lab.crash(1)  # three of four are needed now: nothing settles without the repaired one
+    lab.crash(1)  # a quorum now requires the repaired validator
     lab.sent.clear()
     for _ in range(2):
         token = lab.submit(0, lab.pay(valid_until_ms=lab.now_ms + 15_000))

@@ -1,4 +1,6 @@
-"""A Raft member that was repaired takes its place again, whichever of its blocks was lost, also when peers gave more than it had."""
+"""Regression tests that a repaired Raft validator rejoins whichever block it lost, even if peers
+supplied more blocks than it had before.
+"""
 
 import asyncio
 from pathlib import Path
@@ -65,7 +67,7 @@ def test_a_repaired_member_takes_its_place_again(
     assert settled(lab, others[1], lab.pay())
     lab.crash(1)
     lab.pass_time(3_000)
-    if change:  # of 0, 2, 3 and the spare, three make a majority
+    if change:  # a majority is three of 0, 2, 3 and the spare
         assert settled(lab, others[1], lab.pay())
         assert lab.core(node).status().epoch == 1
     assert all(box.halted is None for box in lab.boxes.values())
@@ -74,7 +76,7 @@ def test_a_repaired_member_takes_its_place_again(
 def test_a_repaired_ledger_ends_no_lower_than_the_members_own_record_calls_final(
     tmp_path: Path,
 ) -> None:
-    """Every row of its last blocks is lost, and the word of which was the last."""
+    """All rows of the last blocks are lost, together with the record of the final height."""
     lab = raft_lab()
     settled(lab, 2, lab.issue())
     for _ in range(3):

@@ -1,4 +1,6 @@
-"""A flipped bit on a real disk is found and mended from certified blocks; a damaged promise is never mended, it is refused."""
+"""Tests that corruption on a real disk is detected and repaired from certified blocks. If the
+node's own consensus records are damaged, the repair is refused.
+"""
 
 import asyncio
 import os
@@ -64,7 +66,9 @@ def block_key(height: int) -> bytes:
 
 
 def same_ledger(lab: Lab, folder: Path, rows: dict[bytes, bytes]) -> None:
-    """What is there now is what was there before; a block that a peer gave may have a later one's certificate."""
+    """Assert that the ledger matches `rows`, ignoring certificates, because a block from a peer may
+    carry a later block's certificate.
+    """
     assert unfinished(folder) is None
     assert {key: uncertified(key, value) for key, value in rows_in(folder).items()} == {
         key: uncertified(key, value) for key, value in rows.items()
@@ -89,12 +93,15 @@ def test_a_sound_ledger_is_left_alone(lab: Lab, rows: dict[bytes, bytes], tmp_pa
 def test_a_flipped_bit_in_any_table_of_the_ledger_is_mended(
     lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
-    """LevelDB's own checksum finds it; the row's block of the file is gone, which holds no promise of this node."""
+    """LevelDB's checksum detects the flip. The affected LevelDB block is lost, but it contains none
+    of this node's consensus records.
+    """
     beside = {key for key in rows if key[:1] == b"m" or key[:1] > table}
     ours = {key: rows[key] for key in rows if key not in beside}
     folder = on_disk(tmp_path, ours, block_bytes=1_024)
     ledger = LevelStore(folder)
-    ledger.write([{key: rows[key] for key in beside}])  # in the log, away from the flip
+    # these rows stay in the log, unaffected by the flip
+    ledger.write([{key: rows[key] for key in beside}])
     ledger.close()
     flip_value(folder, rows[max(key for key in rows if key.startswith(table))])
     peer = Peer(lab)
@@ -144,7 +151,7 @@ def test_a_missing_block_that_no_peer_has_stops_the_repair_and_it_goes_on_later(
     assert "run `tallystick ledger repair` again" in str(unfinished(folder))
     peer = Peer(lab)
     done = mended(lab, folder, peer.ask)
-    assert peer.asked == [4]  # blocks 1 to 3 were rebuilt before
+    assert peer.asked == [4]  # the first attempt already rebuilt blocks 1 to 3
     assert done.fetched == (4, 5, 6, 7)
     same_ledger(lab, folder, rows)
 
@@ -193,11 +200,11 @@ def test_a_ledger_that_executes_differently_here_is_not_repaired(
     assert rows_in(folder) == rows
 
 
-# -- promises ----------------------------------------------------------------------------------------------------------
+# -- the node's own consensus records --
 
 
 def pending_above(lab: Lab, rows: dict[bytes, bytes]) -> tuple[bytes, bytes]:
-    """A block above the last final one, as it is kept before a vote."""
+    """Return the row of a block above the final height, as stored before a vote."""
     ledger = lab.core(0).ledger
     layer = ledger.execute(ledger.link, ledger.time_ms + 5, lab.box(0).node, [])
     return schema.PENDING + layer.link, BLOCK_DATA.encode(layer.data())
@@ -257,7 +264,8 @@ def test_another_networks_genesis_file_is_named_before_anything_is_mended(
         Ledger(other, MemoryStore(rows))
     check_network(MemoryStore(rows), lab.genesis)
     newest = schema.at_height(schema.BLOCK, int.from_bytes(rows[schema.FINAL][:8], "big"))
-    check_network(MemoryStore({**rows, newest: rows[newest][:9]}), other)  # damaged: no word of it
+    # a damaged block is not reported as a mismatch
+    check_network(MemoryStore({**rows, newest: rows[newest][:9]}), other)
 
 
 def test_payments_held_for_others_are_given_up_only_when_asked(
@@ -275,8 +283,12 @@ def test_payments_held_for_others_are_given_up_only_when_asked(
 def test_a_flipped_bit_in_the_log_is_no_torn_tail(
     lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    """LevelDB would open it and leave out what stands behind: the store does not let it. A member is refused, for its votes
-    may have stood there; an observer begins again."""
+    """LevelDB would open the log and drop everything after the corruption, which the store
+    prevents.
+
+    A validator's repair is refused, because the lost records may include its votes. An observer
+    starts again from genesis.
+    """
     store = LevelStore(tmp_path)
     for key in sorted(rows):
         store.write([{key: rows[key]}])
@@ -289,7 +301,7 @@ def test_a_flipped_bit_in_the_log_is_no_torn_tail(
         mended(lab, tmp_path, Peer(lab).ask)
     observer = RepairTarget(tmp_path, lab.genesis, member=False)
     done = asyncio.run(repair(observer, Peer(lab).ask, check_vote=lab.keys.verify))
-    assert (done.rebuilt, done.height) == (True, 0)  # it follows from the start
+    assert (done.rebuilt, done.height) == (True, 0)  # it resyncs from genesis
 
 
 def test_a_log_that_ends_early_is_what_a_crash_leaves(
@@ -308,11 +320,11 @@ def test_a_log_that_ends_early_is_what_a_crash_leaves(
 
 
 class PowerLost(Exception):
-    """In the middle of it."""
+    """A simulated power failure."""
 
 
 class FailingStore(MemoryStore):
-    """Loses its power at the n-th write; what was written before is durable."""
+    """A store that simulates a power failure at the n-th write. Earlier writes are durable."""
 
     def __init__(self, durable: dict[bytes, bytes], writes: int) -> None:
         super().__init__(durable)

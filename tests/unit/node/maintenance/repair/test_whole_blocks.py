@@ -1,4 +1,6 @@
-"""A repair, a join and an archive that comes back lose no block that anybody has whole."""
+"""Tests that repair, join and archive restore never lose a block that is still available in full
+somewhere.
+"""
 
 import asyncio
 import re
@@ -42,7 +44,7 @@ pytestmark = pytest.mark.usefixtures("small_archive_files")
 
 @pytest.fixture(scope="module")
 def lab() -> Lab:
-    """All but the last payments' ids are free again."""
+    """Return a network in which all but the latest payments' ids are reusable."""
     lab = grown(SHORT)
     lab.pass_time(430_000)
     for _ in range(3):
@@ -51,7 +53,7 @@ def lab() -> Lab:
 
 
 def pruned(lab: Lab, archive: Archive) -> dict[bytes, bytes]:
-    """What member 0 has once it has let go of all that it may."""
+    """Return validator 0's rows after pruning all eligible blocks."""
     store = MemoryStore(stored(lab))
     assert prune(store, lab.genesis, archive).files > 2
     return store.snapshot()
@@ -71,7 +73,7 @@ def back(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> tuple[MemorySt
 
 
 def is_all_there(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> None:
-    """With its archive the ledger can be executed from genesis to its end."""
+    """Assert that the ledger and its archive together can be re-executed from genesis."""
     store, done = back(lab, rows, archive)
     assert (done.first, done.lacking) == (1, ())
     assert schema.WHOLE_FROM not in store.snapshot()
@@ -185,7 +187,8 @@ def test_who_joins_anew_joins_on_to_its_archive_of_before(lab: Lab, tmp_path: Pa
         assert asyncio.run(work) is not None
     is_all_there(lab, rows_in(tmp_path / "with"), archive)
 
-    # The other one has outlines. What its archive has comes back, and what it lets go of keeps the way down open.
+    # The other ledger has only outlines. Its archived blocks are restored, and pruning it keeps the
+    # chain to older blocks intact.
     store, done = back(lab, rows_in(tmp_path / "without"), archive)
     assert done.first == 1
     last = lab.core(0).ledger.height
@@ -195,7 +198,9 @@ def test_who_joins_anew_joins_on_to_its_archive_of_before(lab: Lab, tmp_path: Pa
 
 
 def test_what_was_put_back_is_never_dropped_without_being_written(lab: Lab, tmp_path: Path) -> None:
-    """The ledger began as outlines, got its old blocks back, and prunes into an empty archive."""
+    """The ledger starts with outlines, has its old blocks restored, and is then pruned into an
+    empty archive.
+    """
     archive, new = Archive(tmp_path / "archive"), Archive(tmp_path / "new")
     pruned(lab, archive)
     store, _ = back(lab, joined(lab, Members(lab))[0].snapshot(), archive)
@@ -222,11 +227,13 @@ def test_every_gap_and_every_file_that_cannot_be_read_is_named(lab: Lab, tmp_pat
     assert f"blocks {below.last + 1} to {missing.last} are not in any readable file" in gap
 
 
-# -- whatever goes wrong meanwhile -------------------------------------------------------------------------------------
+# -- failures during the operation --
 
 
 def test_a_flipped_bit_anywhere_in_the_database_costs_no_block(lab: Lab, tmp_path: Path) -> None:
-    """A member may lose its promises by it, and then hears so; its old blocks stay in the folder that nobody has changed."""
+    """The corruption may destroy a validator's consensus records, which is reported. Its old blocks
+    then remain in the unmodified directory.
+    """
     archive = Archive(tmp_path / "archive")
     rows = pruned(lab, archive)
     whole = on_disk(tmp_path / "whole", rows, block_bytes=512)
@@ -250,7 +257,9 @@ def test_a_flipped_bit_anywhere_in_the_database_costs_no_block(lab: Lab, tmp_pat
 
 @pytest.mark.parametrize("liar", range(3))
 def test_one_liar_costs_no_whole_block(lab: Lab, tmp_path: Path, liar: int) -> None:
-    """He says that he has nothing any more, and gives other transactions for certified blocks."""
+    """The malicious validator claims to have pruned everything and serves wrong transactions for
+    certified blocks.
+    """
     archive = Archive(tmp_path / "archive")
     rows = pruned(lab, archive)
     last = lab.core(0).ledger.height
@@ -295,7 +304,9 @@ def test_power_that_fails_at_any_write_of_a_filling_costs_nothing(lab: Lab, tmp_
 
 
 def test_who_joins_begins_above_its_archive_although_others_begin_later(tmp_path: Path) -> None:
-    """Its archive ends early, two members have let go of more since, and one still has everything."""
+    """The node's archive ends early. Two validators have pruned beyond it, and one still has every
+    block.
+    """
     lab = grown(SHORT)
     lab.pass_time(430_000)
     archive = Archive(tmp_path / "archive")
@@ -337,7 +348,7 @@ def test_an_archive_that_nobody_joins_on_to_any_more_keeps_nobody_out(tmp_path: 
 
 
 def test_members_that_are_silent_for_a_while_are_asked_again(lab: Lab) -> None:
-    """So is a member that has given as much as it may."""
+    """The same applies to a validator that has reached its serving limit."""
     store = joined(lab, Members(lab))[0]
     asked: list[int] = []
 
@@ -355,9 +366,11 @@ def test_members_that_are_silent_for_a_while_are_asked_again(lab: Lab) -> None:
 def test_whole_blocks_that_the_new_ledger_cannot_hold_are_archived(
     tmp_path: Path, hole: int | None
 ) -> None:
-    """The node was away until members had let go of what follows its own last block."""
+    """The node was offline until the validators had pruned the blocks that follow its last
+    block.
+    """
     lab = grown(SHORT)
-    rows, guard = stored(lab), lab.box(0).guard.read()  # as if it had stopped here
+    rows, guard = stored(lab), lab.box(0).guard.read()  # as if the node had stopped here
     last = int.from_bytes(rows[schema.FINAL][:8], "big")
     for _ in range(3):
         lab.answer(1, lab.pay())
@@ -378,7 +391,7 @@ def test_whole_blocks_that_the_new_ledger_cannot_hold_are_archived(
     assert done.only_kept == (() if hole is None else (hole + 1,))
     found = {height for height in range(1, last + 2) if [*ArchivedBlocks(archive).find(height)]}
     assert found == set(range(1, last + 1)) - ({hole, hole + 1} if hole else set())
-    # With another member's files beside them the chain is whole again.
+    # Adding another validator's archive files completes the chain.
     for path in (tmp_path / "others" / "1").iterdir():
         shutil.copy(path, archive.folder)
     is_all_there(lab, rows_in(folder), archive)

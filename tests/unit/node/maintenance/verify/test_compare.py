@@ -1,4 +1,6 @@
-"""Two ledgers that part are told to the block, the transaction and the key, with what both have to show."""
+"""Tests that comparing two diverged ledgers identifies the block, transaction and key, and shows
+both sides.
+"""
 
 import json
 
@@ -27,7 +29,9 @@ def compared(lab: Lab, a: dict[bytes, bytes], b: dict[bytes, bytes]) -> Differen
 
 
 def execute(lab: Lab, ledger: Ledger, height: int) -> None:
-    """The lab's block of that height, as this release executes it, under the certificate that it has."""
+    """Execute the test network's block at `height` with the current code, keeping its original
+    certificate.
+    """
     record = lab.core(0).ledger.block(height)
     assert record is not None
     bodies = [lab.bodies.check(raw) for raw in record.bodies]
@@ -36,7 +40,7 @@ def execute(lab: Lab, ledger: Ledger, height: int) -> None:
 
 
 def cut(lab: Lab, height: int) -> dict[bytes, bytes]:
-    """The ledger as it stood at that height."""
+    """Return the ledger's rows as of `height`."""
     store = MemoryStore()
     ledger = Ledger(lab.genesis, store)
     for at in range(1, height + 1):
@@ -68,7 +72,9 @@ def test_one_chain_with_different_rows_names_the_first_key(lab: Lab) -> None:
 
 
 def diverged(lab: Lab, monkeypatch: pytest.MonkeyPatch, height: int) -> dict[bytes, bytes]:
-    """A ledger whose release rejects every transfer from `height` on, so its result differs there for the first time."""
+    """Return a ledger from a simulated release that rejects every transfer from `height` on, so
+    that it first diverges there.
+    """
     from tallystick.contracts import outcomes, state_machine
 
     rows = cut(lab, height - 1)
@@ -96,7 +102,7 @@ def test_one_order_with_two_results_is_told_to_transaction_and_key(
     assert first[:1] == schema.ACCOUNT
     assert left != right
     assert "own execution agrees with A" in found.sentence
-    # Against the whole ledger, which went on from there: still the block and the transaction.
+    # Comparing with the longer, complete ledger still identifies the block and the transaction.
     longer = compared(lab, other, stored(lab))
     assert (longer.kind, longer.height, longer.transaction, longer.agrees) == (
         "result",

@@ -1,4 +1,6 @@
-"""A sound ledger is sound at every level; a changed, missing, swapped or surplus row is named, whatever table it is in."""
+"""Tests that a healthy ledger passes at every verification depth, and that a changed, missing,
+swapped or extra row in any table is reported.
+"""
 
 from collections.abc import Callable
 
@@ -69,7 +71,7 @@ def test_a_sound_ledger_is_sound_at_every_level(
 
 
 def test_the_ledger_holds_a_row_of_every_derived_table(rows: dict[bytes, bytes]) -> None:
-    """Else the tests below would damage nothing."""
+    """Otherwise the tests below would have nothing to corrupt."""
     assert {key[:1] for key in rows} >= set(DERIVED)
 
 
@@ -84,7 +86,7 @@ def test_a_ledger_without_blocks_is_sound() -> None:
 def test_every_changed_byte_of_a_row_is_found_and_the_row_named(
     lab: Lab, rows: dict[bytes, bytes], table: bytes
 ) -> None:
-    """One row of the table, each byte of its value."""
+    """Change each byte in the value of one row of the table."""
     key = max(key for key in rows if key.startswith(table))
     value = rows[key]
     for at in range(len(value)):
@@ -133,11 +135,13 @@ def test_a_damaged_promise_is_named(lab: Lab, rows: dict[bytes, bytes]) -> None:
     assert "do not match the digest in its key" in report.findings[0].sentence()
 
 
-# -- what only the chain tells -----------------------------------------------------------------------------------------
+# -- damage that only the certificates reveal --
 
 
 def with_record(rows: dict[bytes, bytes], height: int, record: BlockRecord) -> dict[bytes, bytes]:
-    """The block in its place, with the link row that fits: only certificates know better."""
+    """Replace the block at `height` and update its hash row to match, so that only the certificates
+    reveal the change.
+    """
     link = link_of(record.header, record.result)
     changed = {**rows, block_key(height): _encode(record)}
     changed[schema.at_height(schema.LINK, height)] = link
@@ -207,7 +211,7 @@ def test_one_damaged_block_gives_one_finding_and_not_one_for_each_of_its_childre
 def test_a_block_that_is_certified_and_executes_differently_here_is_a_divergence(
     lab: Lab, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As if this release had changed what a transfer does."""
+    """Simulate a release that changed the behavior of transfers."""
     contracts = state_machine._EXECUTED_BY[1]
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     monkeypatch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)
@@ -249,7 +253,9 @@ def test_blocks_that_one_later_certificate_covers_are_sound_and_a_wrong_one_is_n
 def test_a_block_may_bear_its_childs_certificate_where_the_child_bears_another(
     lab: Lab, rows: dict[bytes, bytes]
 ) -> None:
-    """Some blocks came from a member that had it from votes, the others from one that caught up."""
+    """Some blocks came from a validator that voted on them, and the rest from one that caught
+    up.
+    """
     mixed = rows
     for height in (4, 5):
         above = record_at(rows, height + 1).certificate
@@ -258,7 +264,9 @@ def test_a_block_may_bear_its_childs_certificate_where_the_child_bears_another(
 
 
 class Unreadable(MemoryStore):
-    """A block of the disk whose checksum fails: every key that may stand in it raises, whether there is such a row or not."""
+    """A store with a disk block that fails its checksum. Reading any key in that block raises an
+    error, whether or not the row exists.
+    """
 
     def __init__(self, rows: dict[bytes, bytes], *keys: bytes) -> None:
         super().__init__(rows)
@@ -273,7 +281,9 @@ class Unreadable(MemoryStore):
 def test_where_whole_blocks_begin_may_be_what_is_damaged(
     lab: Lab, rows: dict[bytes, bytes]
 ) -> None:
-    """A look at a damaged ledger never ends with an error, or nothing would repair it."""
+    """Verification must report damage instead of raising an error, or the ledger could not be
+    repaired.
+    """
     far = {**rows, schema.WHOLE_FROM: (9).to_bytes(8, "big")}
     for store in (Unreadable(rows, schema.WHOLE_FROM), MemoryStore(far)):
         report = verify(store, lab.genesis, Depth.MERKLE, check_vote=lab.keys.verify)
@@ -283,7 +293,7 @@ def test_where_whole_blocks_begin_may_be_what_is_damaged(
 
 
 def test_a_checksum_that_fails_where_nothing_stood_makes_no_block(rows: dict[bytes, bytes]) -> None:
-    """Else a repair asks its peers for a block that nobody ever had."""
+    """Otherwise a repair would request a block that never existed."""
     link, block = (schema.at_height(table, 8) for table in (schema.LINK, schema.BLOCK))
     assert highest(Unreadable(rows, link), 7) == highest(Unreadable(rows, block), 7) == 7
     last = [schema.at_height(table, 7) for table in (schema.LINK, schema.BLOCK)]
@@ -293,7 +303,7 @@ def test_a_checksum_that_fails_where_nothing_stood_makes_no_block(rows: dict[byt
 def test_a_disk_that_gives_nothing_at_all_has_no_block_above_and_the_look_ends(
     lab: Lab, rows: dict[bytes, bytes]
 ) -> None:
-    """It looked for the end of the ledger for ever."""
+    """The search for the last block must terminate even if every read fails."""
 
     class Dead(MemoryStore):
         def get(self, key: bytes) -> bytes | None:

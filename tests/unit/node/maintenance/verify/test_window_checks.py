@@ -1,4 +1,6 @@
-"""Rows of windows that are not what the state's record says of them are named, open windows' and closed ones' alike."""
+"""Tests that verification reports rows of open and closed expiry windows that do not match the
+state record.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -20,7 +22,9 @@ WINDOW_MS = 5_000
 
 @pytest.fixture(scope="module")
 def lab() -> Lab:
-    """One window is closed and holds three entries of two blocks, another is open."""
+    """Return a network with one open window, and one closed window that has three entries from two
+    blocks.
+    """
     lab = Lab(parameters=replace(STEADY, window_ms=WINDOW_MS, idle_block_ms=1_000))
     soon_ms = lab.now_ms + 10_000
     lab.answer(0, lab.issue())
@@ -38,7 +42,7 @@ def rows(lab: Lab) -> dict[bytes, bytes]:
 
 
 def starts(rows: dict[bytes, bytes]) -> list[int]:
-    """Of the windows with entries, the closed one first."""
+    """Return the start times of the non-empty windows, with the closed one first."""
     return sorted({int.from_bytes(key[1:9], "big") for key in rows if key[:1] == schema.CONSUMED})
 
 
