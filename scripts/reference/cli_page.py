@@ -146,11 +146,11 @@ def _argument_usage(argument: Parameter) -> str:
 def _value(option: Parameter) -> str:
     if option.is_flag or option.count:
         return ""
-    shown = option.display_type(typer.Context(TyperCommand("tallystick")))
+    shown: str = option.display_type(typer.Context(TyperCommand("tallystick")))
     names = shown.strip("<>").removeprefix("list[").removesuffix("]").split("|")
     if len(names) > 1:
         return codes(names)
-    kind: str = names[0].removesuffix(" range").lower()
+    kind = names[0].removesuffix(" range").lower()
     limits = [
         f"{words} {limit}"
         for words, limit in (("at least", option.min), ("at most", option.max))
