@@ -140,7 +140,7 @@ def _argument_name(argument: Parameter) -> str:
 
 def _argument_usage(argument: Parameter) -> str:
     name = _argument_name(argument)
-    return (name if argument.required else f"[{name}]") + "..." * (argument.nargs == -1)
+    return (name if argument.required else f"[{name}]") + ("..." if argument.nargs == -1 else "")
 
 
 def _value(option: Parameter) -> str:
