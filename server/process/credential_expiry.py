@@ -3,7 +3,7 @@
 
 Nodes, wallets and the books service authenticate each other by key and ignore certificate dates,
 but browsers, proxies and Prometheus enforce them. An expired token is rejected everywhere.
-`node.api.credential_expiry` and `services.books.api.credential_expiry` list the files that each server uses.
+`node.api.credential_expiry` and `services.books.http_server` list the files that each server uses.
 """
 
 import asyncio

@@ -4,6 +4,7 @@ pages.
 
 import asyncio
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -16,19 +17,19 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.server.http.expiry_monitor import watch_expiring
+from tallystick.server.http.expiry_monitor import expiring_clients, watch_expiring
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
 from tallystick.server.http.middleware import Front
 from tallystick.server.http.request_ids import current
 from tallystick.server.http.version import release
+from tallystick.server.process.credential_expiry import CredentialKind, Expiry, expiry_of
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.app import AGAIN, HANDLERS, VOICE, make_books_app
 from tallystick.services.books.api.block_waiters import Watch
-from tallystick.services.books.api.credential_expiry import expiring_of_books
 from tallystick.services.books.api.dependencies import BooksParts
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
@@ -51,6 +52,14 @@ from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
 from tallystick.wallet.verification.payee_credentials import Remembered
+
+
+def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
+    """Yield the expiry of each credential in the books service's configuration."""
+    yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from expiry_of(CredentialKind.TOKEN, config.name, config.token)
+    yield from expiring_clients(config.principals)
+
 
 PAY_S: Final = 30.0
 """How long a web page waits for a payment's final outcome."""

@@ -1,30 +1,166 @@
-"""HTTP handlers for fraud alerts and their dispositions."""
+"""Schemas, routes and handlers for fraud alerts and their dispositions. Customer tokens cannot
+access these routes.
+"""
 
 from dataclasses import asdict
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from aiohttp import web
+from pydantic import StrictBool
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL, Handler
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books import fraud_views
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
 from tallystick.services.books.api.etag_responses import answer
-from tallystick.services.books.api.fraud_alert_schemas import NewVerdict
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of, wanted_from
 from tallystick.services.books.api.request_bodies import body_of
+from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
 from tallystick.services.books.api.serializers import payment_document, place_of
 from tallystick.services.books.cursor import place_from
 from tallystick.services.books.fraud_dispositions import give_verdict
-from tallystick.services.books.fraud_views import Notice, Scoring
 from tallystick.services.books.queries.fraud_alerts import (
     WantedNotices,
     notice_at,
     notices,
     scoring,
 )
+
+
+class NewVerdict(Model):
+    is_fraud: StrictBool
+
+
+class Verdict(Model):
+    """A disposition: an officer's decision on whether a payment was fraud."""
+
+    is_fraud: bool
+    author: str
+    said_ms: int
+
+
+class Notice(Model):
+    """A fraud alert: the model's assessment of a payment, and any dispositions."""
+
+    payment: Payment
+    ended: Payment | None
+    """The final outcome, if the payment was held and the hold has ended."""
+    score: int
+    """Fraud score in basis points. 1 in 100 legitimate payments reaches 5000, 1 in 1,000 reaches
+    7500, and 1 in 10,000 reaches 10000.
+    """
+    is_high: bool
+    model: Hex
+    reasons: list[str]
+    """Human-readable reasons for the score, strongest first."""
+    verdict: Verdict | None
+    """Your organization's disposition."""
+    bank_verdict: Verdict | None
+    """The disposition recorded by the payer's bank. For supervisors only."""
+    earlier_verdicts: list[Verdict] = []
+    """The dispositions that `verdict` replaced, newest first; at most 100."""
+    earlier_bank_verdicts: list[Verdict] = []
+    """The dispositions that `bank_verdict` replaced, newest first; at most 100."""
+
+
+class OneNotice(Notice):
+    """The fraud alert for a single payment."""
+
+    as_of: AsOf
+
+
+class Scoring(Model):
+    """Status of the fraud service. Alerts may be missing while it is not reporting or is behind."""
+
+    height: int
+    """All payments up to this block have been scored."""
+    model: str
+    is_approved: bool
+    is_silent: bool
+    is_behind: bool
+    is_score_drift: bool
+    drifted: list[str]
+    """Features whose distribution differs from the training data, largest drift first."""
+
+
+class PageOfNotices(Model):
+    """One page of high-scoring fraud alerts, newest first."""
+
+    notices: list[Notice]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page, even if this page is empty."""
+    scoring: Scoring | None
+    """Null if the fraud service has never run."""
+    as_of: AsOf
+
+
+_HOUSES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
+_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
+_LEAST: Final = (
+    MIN_HEIGHT,
+    "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
+)
+
+NOTICES_ROUTES: Final = (
+    Route(
+        "notices",
+        "GET",
+        "/v1/notices",
+        _HOUSES,
+        "List payments with a high fraud score, with the reasons, newest first. A bank sees "
+        "payments from its own accounts; a supervisor sees all.",
+        PageOfNotices,
+        query=(
+            (
+                "judged",
+                (
+                    "false: only alerts without a disposition from your organization. true: only "
+                    "alerts with one."
+                ),
+            ),
+            (
+                "since",
+                (
+                    "Start of the period: a date or time in the network's time zone, or Unix "
+                    "milliseconds."
+                ),
+            ),
+            ("until", "End of the period (exclusive), in the same formats as `since`."),
+            ("before", "Cursor: the value of `next` on the previous page."),
+            ("limit", "Page size, 1 to 200. Default: 50."),
+            _LEAST,
+        ),
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "notice",
+        "GET",
+        "/v1/notices/{place}",
+        _HOUSES,
+        "Get the fraud alert for the payment at a position. A held payment has one even if "
+        "its score is low.",
+        OneNotice,
+        query=(_LEAST,),
+        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
+    ),
+    Route(
+        "give_verdict",
+        "PUT",
+        "/v1/notices/{place}/verdict",
+        frozenset({Scope.COMPLIANCE}),
+        "Record whether a flagged payment was fraud. The previous disposition stays in the "
+        "alert's history. Also requires read:own or read:all.",
+        Verdict,
+        request=NewVerdict,
+        refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
+    ),
+)
+
 
 _QUERY: Final = frozenset({"judged", "since", "until", "before", "limit", MIN_HEIGHT})
 _JUDGED: Final = {None: None, "true": True, "false": False}
@@ -87,7 +223,7 @@ def _wanted(query: dict[str, str], zone: ZoneInfo) -> WantedNotices:
     )
 
 
-def _notice(notice: Notice) -> dict[str, Any]:
+def _notice(notice: fraud_views.Notice) -> dict[str, Any]:
     """Serialize a fraud alert with the fields of the `Notice` schema."""
     return {
         "payment": payment_document(notice.payment),
@@ -103,7 +239,7 @@ def _notice(notice: Notice) -> dict[str, Any]:
     }
 
 
-def _scoring(service: Scoring) -> dict[str, Any]:
+def _scoring(service: fraud_views.Scoring) -> dict[str, Any]:
     """Serialize the fraud service's status with the fields of the `Scoring` schema."""
     health = service.health
     return {

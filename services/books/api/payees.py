@@ -1,23 +1,169 @@
-"""HTTP handlers for a bank's payee directory."""
+"""Schemas, routes and handlers for a bank's payee directory. Names are sent in request bodies,
+because URLs end up in logs.
+"""
 
 import re
-from typing import Final
+from typing import Annotated, Final
 
 from aiohttp import web
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, StringConstraints
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL, Handler
+from tallystick.server.http.route import Route
+from tallystick.server.http.schemas import Hex
 from tallystick.services.books import payee_directory
-from tallystick.services.books.api import payees_schemas as schemas
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
 from tallystick.services.books.api.request_bodies import body_of
-from tallystick.services.books.api.schemas import Party
-from tallystick.services.books.api.user_data_schemas import Removed
+from tallystick.services.books.api.schemas import Model, Party
+from tallystick.services.books.api.user_data import Removed
 from tallystick.services.books.payee_directory import Known
-from tallystick.services.personal_data.payee_directory import LISTED_MAX
+from tallystick.services.personal_data.payee_directory import LISTED_MAX, TOGETHER_MAX
+from tallystick.services.personal_data.payee_entry import TEXT_MAX
+
+Typed = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
+
+
+class NewPayee(Model):
+    """A payee to add to the directory, as entered by a user."""
+
+    name: Typed
+    account: Typed
+    """The payee's ledger account id, as 40 hex digits."""
+    iban: Typed = ""
+    bic: Typed = ""
+    """The BIC of the payee's bank, or a clearing system id such as `USABA/021000021`. Without an
+    IBAN or number, the payee is that bank itself.
+    """
+    number: Typed = ""
+    """The payee's account number at that bank, if the account has no IBAN."""
+
+
+class NewPayees(Model):
+    payees: Annotated[list[NewPayee], Field(min_length=1, max_length=TOGETHER_MAX)]
+    replace: bool = False
+    """Replace existing entries with the same IBAN or number, or with the same name if the payee has
+    neither.
+    """
+    check: bool = False
+    """Dry run: report the result without changing anything."""
+
+
+class WrongPayee(Model):
+    """The reason why a payee cannot be added."""
+
+    place: int
+    """Zero-based index of the payee in the request."""
+    field: str
+    sentence: str
+
+
+class AddedPayees(Model):
+    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
+
+    added: int
+    known: int
+    """The number of payees that were already in the directory."""
+    replaced: int
+    wrong: list[WrongPayee]
+
+
+class Payee(Model):
+    """An entry in the payee directory, including who added it."""
+
+    id: Hex
+    name: str
+    party: Party
+    iban: str
+    bic: str
+    number: str
+    author: str
+    added_ms: int
+    ended_by: str | None
+    ended_ms: int | None
+    """When the entry was replaced or removed; null while it is active."""
+
+
+class Payees(Model):
+    payees: list[Payee]
+    next: Hex | None
+    """Pass this as `older_than` to get the next page; null on the last page."""
+
+
+class WantedPayees(Model):
+    texts: Annotated[list[Typed], Field(min_length=1, max_length=1_000)]
+    """Names, IBANs, or a bank and account number such as `DEUTDEFF 1234567`."""
+
+
+class MeantPayees(Model):
+    """The payees that match one search text. If there are several, the user must choose."""
+
+    payees: list[Payee]
+    fault: str
+    """Why the search text is invalid, such as wrong IBAN check digits."""
+
+
+class FoundPayees(Model):
+    found: list[MeantPayees]
+    """One result per search text, in request order."""
+
+
+_OWN: Final = frozenset({Scope.READ_OWN})
+_REFUSALS: Final = (
+    RejectReason.BAD_REQUEST,
+    RejectReason.BAD_FIELD,
+    RejectReason.NOT_FOUND,
+    RejectReason.NOT_READY,
+)
+
+PAYEES_ROUTES: Final = (
+    Route(
+        "payees",
+        "GET",
+        "/v1/payees",
+        _OWN,
+        "List your bank's payee directory, newest first.",
+        Payees,
+        query=(
+            ("older_than", "Cursor: the value of `next` on the previous page."),
+            ("ended", "`true` to include replaced and removed entries."),
+        ),
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "find_payees",
+        "POST",
+        "/v1/payees/find",
+        _OWN,
+        "Look up payees in your bank's directory by name, IBAN or account number.",
+        FoundPayees,
+        request=WantedPayees,
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "add_payees",
+        "POST",
+        "/v1/payees",
+        _OWN,
+        "Add payees to your bank's directory atomically. Also requires the scope submit, and "
+        "gateway if your bank runs an ISO 20022 gateway.",
+        AddedPayees,
+        request=NewPayees,
+        refusals=_REFUSALS,
+    ),
+    Route(
+        "remove_payee",
+        "DELETE",
+        "/v1/payees/{payee}",
+        _OWN,
+        "Remove a payee from your bank's directory. Also requires the scope submit, and gateway if your bank runs an ISO 20022 gateway.",
+        Removed,
+        refusals=_REFUSALS,
+    ),
+)
+
 
 CHANGES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
 """Scopes that are all required to change a directory. The caller must be allowed to pay for the
@@ -37,24 +183,24 @@ async def listed(request: web.Request) -> web.Response:
         request, payee_directory.listed, viewer, older_than, LISTED_MAX, ended=ended == "true"
     )
     more = found[-1].entry.id.hex() if len(found) == LISTED_MAX else None
-    return _answer(schemas.Payees(payees=[_payee(each) for each in found], next=more))
+    return _answer(Payees(payees=[_payee(each) for each in found], next=more))
 
 
 async def find(request: web.Request) -> web.Response:
     """Look up payees by name, IBAN or account number."""
-    texts = (await body_of(request, schemas.WantedPayees)).texts
+    texts = (await body_of(request, WantedPayees)).texts
     viewer = viewer_in(request)
     found = [
-        schemas.MeantPayees(payees=[_payee(one) for one in each.payees], fault=each.fault)
+        MeantPayees(payees=[_payee(one) for one in each.payees], fault=each.fault)
         for each in await ask(request, payee_directory.meant, viewer, texts)
     ]
-    return _answer(schemas.FoundPayees(found=found))
+    return _answer(FoundPayees(found=found))
 
 
 async def add(request: web.Request) -> web.Response:
     """Add payees to the bank's directory. If any is invalid, add none."""
     _check_may_change(request)
-    body, parts = await body_of(request, schemas.NewPayees), request.app[BOOKS]
+    body, parts = await body_of(request, NewPayees), request.app[BOOKS]
     typed = [each.model_dump() for each in body.payees]
     done = await payee_directory.put(
         parts.books,
@@ -66,11 +212,11 @@ async def add(request: web.Request) -> web.Response:
         gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
     )
     wrong = [
-        schemas.WrongPayee(place=each.place, field=each.field, sentence=each.sentence)
+        WrongPayee(place=each.place, field=each.field, sentence=each.sentence)
         for each in done.wrong
     ]
     return _answer(
-        schemas.AddedPayees(added=done.added, known=done.known, replaced=done.replaced, wrong=wrong)
+        AddedPayees(added=done.added, known=done.known, replaced=done.replaced, wrong=wrong)
     )
 
 
@@ -106,9 +252,9 @@ def _id(text: str) -> bytes:
     return bytes.fromhex(text)
 
 
-def _payee(known: Known) -> schemas.Payee:
+def _payee(known: Known) -> Payee:
     entry, payee, party = known.entry, known.entry.payee, known.party
-    return schemas.Payee(
+    return Payee(
         id=entry.id.hex(),
         name=payee.name,
         party=Party(account=party.account.hex(), participant=party.participant, bank=party.bank),

@@ -14,13 +14,13 @@ from tallystick.server.http.openapi import REQUEST_ID, About
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.services.books.api import schemas
-from tallystick.services.books.api.fraud_alert_routes import NOTICES_ROUTES
-from tallystick.services.books.api.payees_routes import PAYEES_ROUTES
-from tallystick.services.books.api.payment_request_routes import REQUESTS_ROUTES
+from tallystick.services.books.api.fraud_alerts import NOTICES_ROUTES
+from tallystick.services.books.api.payees import PAYEES_ROUTES
+from tallystick.services.books.api.payment_requests import REQUESTS_ROUTES
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
-from tallystick.services.books.api.returns_routes import RETURNS_ROUTES
+from tallystick.services.books.api.returns import RETURNS_ROUTES
 from tallystick.services.books.api.table_export import WORKBOOK
-from tallystick.services.books.api.user_data_routes import KEPT_ROUTES
+from tallystick.services.books.api.user_data import KEPT_ROUTES
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
 _BANKS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})

@@ -7,7 +7,9 @@ The books service is ready while its database responds and the latest indexed bl
 
 import shutil
 from collections import Counter
+from datetime import UTC, datetime, time, timedelta
 from typing import Final
+from zoneinfo import ZoneInfo
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, Gauge
@@ -20,13 +22,26 @@ from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.dependencies import BOOKS, BooksParts, viewer_in
 from tallystick.services.books.api.event_streams import STREAMS
-from tallystick.services.books.business_days import next_working_day_ms
 from tallystick.services.books.database import Database, SqliteDatabase
 from tallystick.services.books.queries.holds import lapsing
 from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.sync.alerts import AlarmKind
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks.subscriptions import given_up
+
+BEGINS: Final = time(9)
+"""Business days start at 09:00, Monday to Friday. Public holidays are not taken into account."""
+
+
+def next_working_day_ms(now_ms: int, zone: ZoneInfo) -> int:
+    """Return the start of the next business day after today in `zone`, as Unix time in
+    milliseconds.
+    """
+    day = datetime.fromtimestamp(now_ms / 1000, UTC).astimezone(zone).date() + timedelta(days=1)
+    while day.weekday() > 4:
+        day += timedelta(days=1)
+    return int(datetime.combine(day, BEGINS, zone).timestamp() * 1000)
+
 
 _NOTHING: Final = view_models.AsOf(0, 0)
 

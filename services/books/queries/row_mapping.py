@@ -4,18 +4,44 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from tallystick.network.proofs.receipts import Finding, Status
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import INTERIM, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.cursor import place_at
-from tallystick.services.books.queries.hold_outcomes import waited_in
+from tallystick.services.books.cursor import last_of, place_at
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
 from tallystick.services.books.read_snapshot import Look
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.unknown_entries import UnknownStatus, known_findings, status_of
-from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party
+from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party, Waited
 from tallystick.services.books.visibility import RULED, SEEN, Shown, Viewer
+
+
+def waited_in(look: Look, rows: Sequence[Any]) -> Mapping[int, Waited]:
+    """Return the digest and end position of each held payment in `rows`, keyed by its position.
+
+    The ledger keeps the interim "held" outcome permanently, so that row alone does not show whether
+    the hold has ended.
+    """
+    held = [row for row in rows if row.status in INTERIM]
+    if not held:
+        return {}
+    waits, end = look.tables.waits.c, last_of(look.as_of.height)
+    found = look.connection.execute(
+        select(waits.position, waits.digest, waits.ended).where(
+            waits.payer.in_(sorted({row.payer for row in held})),
+            waits.position.in_(sorted({row.position for row in held})),
+        )
+    )
+    return {
+        row.position: Waited(
+            row.digest, None if row.ended is None or row.ended > end else place_at(row.ended)
+        )
+        for row in found
+    }
+
 
 LINE_PARTIES: Final = ("account", "payer", "payee", "other")
 PAYMENT_PARTIES: Final = ("payer", "payee")

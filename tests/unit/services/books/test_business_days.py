@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from tallystick.services.books.business_days import next_working_day_ms
+from tallystick.services.books.api.status_handlers import next_working_day_ms
 
 ZURICH = ZoneInfo("Europe/Zurich")
 

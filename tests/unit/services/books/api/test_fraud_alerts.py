@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tallystick.services.books.api.fraud_alert_schemas import OneNotice, PageOfNotices, Verdict
+from tallystick.services.books.api.fraud_alerts import OneNotice, PageOfNotices, Verdict
 from tallystick.services.books.store.fraud_tables import Drifted
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.noticed import MODEL, NEW_PAYEES, noticed_town
