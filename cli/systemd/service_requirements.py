@@ -3,6 +3,7 @@
 `cli.systemd.unit_files` turns these requirements into systemd units.
 """
 
+import os
 import re
 import sys
 from dataclasses import replace
@@ -10,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import tallystick
-from tallystick.cli.systemd.symlinks import resolve_safely
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.common.address import HostPort
+from tallystick.common.atomic_files import LINKS_MAX
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import genesis_of
@@ -23,6 +24,32 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.personal_data.key_location import keys_url
 from tallystick.services.relay.config import RelayConfig
+
+
+def resolve_safely(path: Path) -> Path:
+    """Return `path` with all symlinks resolved, for commands that change file ownership as root.
+
+    When run as root, raise `OperationalError` for a symlink that root does not own. Its owner could
+    point it at any file in order to be given ownership of that file.
+    """
+    left, found, links = [*reversed(path.absolute().parts)], Path("/"), 0
+    while left:
+        step = found / left.pop()
+        if step.name == "..":
+            found = found.parent
+        elif not step.is_symlink():
+            found = step
+        elif (links := links + 1) > LINKS_MAX:
+            raise OperationalError(f"{path}: too many levels of symlinks (more than {LINKS_MAX})")
+        elif os.geteuid() == 0 and step.lstat().st_uid != 0:
+            raise OperationalError(
+                f"{step} is a symlink that is not owned by root, so it could point to any file "
+                f"on this machine. If its target is correct, run: chown -h root {step}"
+            )
+        else:
+            left += reversed(step.readlink().parts)
+    return found
+
 
 if TYPE_CHECKING:  # imports the books dependencies, which a node may not have
     from tallystick.services.fraud.config import FraudConfig

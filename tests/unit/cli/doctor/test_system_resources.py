@@ -7,7 +7,7 @@ import pytest
 from tallystick.cli.doctor.clock import diagnose_clock
 from tallystick.cli.doctor.disk import WRITES, diagnose_disk
 from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.doctor.ports import listener
+from tallystick.cli.doctor.node_files import listener
 from tallystick.cli.doctor.system_resources import diagnose_machine
 
 SOUND = {
