@@ -51,7 +51,6 @@ from tallystick.node.core.events import (
     Wait,
 )
 from tallystick.node.core.ports import Pairs
-from tallystick.node.runtime.block_waiters import FinalBlockNotifier
 from tallystick.node.runtime.clock import Clock
 from tallystick.node.runtime.crash_report import TRACE_EVENTS_MAX, write_diagnosis, write_in_time
 from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
@@ -59,6 +58,29 @@ from tallystick.node.runtime.leadership import Leadership
 from tallystick.node.runtime.signature_workers import SLICE, Verifiers
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.timer import DeadlineTimer
+
+
+class FinalBlockNotifier:
+    """Notifies waiters of the next final block through one shared future. It has no cost when there
+    are no waiters. Call all methods on the event loop thread.
+    """
+
+    def __init__(self) -> None:
+        self._next: asyncio.Future[None] | None = None
+        """Resolved at the next final block, or None if there are no waiters."""
+
+    async def next(self) -> None:
+        """Wait until the next block becomes final."""
+        if self._next is None:
+            self._next = asyncio.get_running_loop().create_future()
+        await asyncio.shield(self._next)
+
+    def wake(self) -> None:
+        """Wake all callers of `next` because a block has become final."""
+        if self._next is not None:
+            self._next.set_result(None)
+            self._next = None
+
 
 SUBMISSIONS_MAX = 8_192
 """Maximum concurrent submissions awaiting a response. Each holds a future and a client

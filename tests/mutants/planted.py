@@ -31,9 +31,9 @@ from tallystick.node.core.ledger.accounts import Accounts
 from tallystick.node.core.ledger.used_ids import TakenIds
 from tallystick.node.core.mempool import client_intake
 from tallystick.node.core.mempool.durable_batches import Batches
+from tallystick.node.core.mempool.intake import DiskIntake
 from tallystick.node.core.mempool.peer_intake import MemberIntake
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.mempool.restart_intake import DiskIntake
 from tallystick.node.core.proposals import block_builder
 from tallystick.node.core.sync import catch_up
 from tallystick.node.storage.memory_store import MemoryStore

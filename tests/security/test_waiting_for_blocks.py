@@ -12,7 +12,7 @@ import pytest
 from tallystick.node.api.app import make_app
 from tallystick.node.api.block_feed import WAITING
 from tallystick.node.api.routes import ROUTES
-from tallystick.node.runtime.block_waiters import FinalBlockNotifier
+from tallystick.node.runtime.event_loop import FinalBlockNotifier
 from tallystick.server import bounds
 from tallystick.server.http.https_server import ApiServer
 from tests.security.edge import Reply

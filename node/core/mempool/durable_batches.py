@@ -3,7 +3,7 @@ validator has a copy.
 
 This module decides when a batch is written and forwarded, when its row is deleted, and when clients
 are told `received` or `accepted`. Transactions enter through `node.core.mempool.client_intake`,
-`node.core.mempool.peer_intake` and `node.core.mempool.restart_intake`.
+`node.core.mempool.peer_intake` and `node.core.mempool.intake`.
 """
 
 from collections import Counter
