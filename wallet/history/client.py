@@ -7,14 +7,15 @@ from datetime import date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
+from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.books_http import Asking
 from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
 from tallystick.wallet.history.event_stream import Listening
 from tallystick.wallet.history.held_payments import CaseAnswer
 from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
-from tallystick.wallet.history.order_references import Orders
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
@@ -22,6 +23,39 @@ from tallystick.wallet.history.statement_download import save
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import EndpointEntry
+
+ORDERS_MAX: Final = 100_000
+"""Maximum number of cached requests, about 60 MB. The oldest are evicted first; their payments
+still carry the commitment.
+"""
+
+
+class Orders:
+    """A cache of one wallet's payment requests, indexed by commitment, so that each incoming
+    payment can carry its order reference.
+
+    The ledger and the books service store only commitments. The application's database decides
+    whether an order is paid; see `PaymentRequest.verdict`.
+    """
+
+    def __init__(self) -> None:
+        self._known: BoundedCache[bytes, PaymentRequest] = BoundedCache(limit=ORDERS_MAX)
+
+    def add(self, request: PaymentRequest) -> None:
+        """Add a payment request to the cache, and evict the oldest one if the cache is full."""
+        self._known.put(request.commitment, request)
+
+    def find(self, commitment: bytes) -> PaymentRequest | None:
+        """Return the cached payment request with this commitment, or None."""
+        return self._known.get(commitment)
+
+    def named(self, entry: Entry) -> Entry:
+        """Return the entry with `order` set to its payment request's reference, if that request is
+        cached.
+        """
+        found = self._known.get(entry.request) if entry.request else None
+        return entry if found is None else replace(entry, order=found.reference)
+
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId

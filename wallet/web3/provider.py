@@ -6,7 +6,7 @@ import asyncio
 import atexit
 import threading
 import weakref
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
@@ -14,10 +14,43 @@ from web3.providers import JSONBaseProvider
 from web3.providers.async_base import AsyncJSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
+from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.hex_encoding import address
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.network_file import NetworkFile
-from tallystick.wallet.web3.contracts import Contracts
 from tallystick.wallet.web3.session import Session
+
+
+class Contracts(Mapping[str, str]):
+    """A read-only mapping from asset code to ERC-20 contract address, including assets added since
+    genesis.
+    """
+
+    def __init__(self, assets: Assets, learn: Callable[[bool], None]) -> None:
+        """`learn(needed)` refreshes the asset list from the network. If `needed` is True, it raises
+        `ConnectionError` on failure.
+        """
+        self._assets = assets
+        self._learn = learn
+
+    def __getitem__(self, code: str) -> str:
+        """Return an asset's contract address. Raise `KeyError` if the network has no such asset."""
+        if code not in self._assets.exponents:
+            self._learn(True)
+        if code not in self._assets.exponents:
+            raise KeyError(code)
+        return address(self._assets.contract(code))
+
+    def __iter__(self) -> Iterator[str]:
+        self._learn(False)
+        return iter(tuple(self._assets.exponents))
+
+    def __len__(self) -> int:
+        return len(self._assets.exponents)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
 
 T = TypeVar("T")
 

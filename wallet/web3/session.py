@@ -2,6 +2,7 @@
 through the wallet, and other requests go to the books service.
 """
 
+import re
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -27,7 +28,9 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.text_checks import is_code
 from tallystick.wallet.argument_checks import account_from
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.errors import (
+    BadKeystore,
     Denied,
     NotAccepted,
     NotFound,
@@ -35,6 +38,7 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -42,8 +46,38 @@ from tallystick.wallet.web3.address_owners import Owners
 from tallystick.wallet.web3.books_rpc import EthereumBooks
 from tallystick.wallet.web3.nonces import new_number
 from tallystick.wallet.web3.payments import Payments
-from tallystick.wallet.web3.signer_adapter import signer_from
 from tallystick.wallet.web3.verified_reads import ProvenReads
+
+_SECRET: Final = re.compile(r"(0x)?[0-9a-fA-F]{64}")
+
+
+def signer_from(given: object) -> Signer:
+    """Return a `Signer` for an eth-account account, a private key (bytes or hex) or a signer.
+
+    Raise `BadKeystore` for anything else, without including the value in the message.
+    """
+    if isinstance(given, str):
+        if _SECRET.fullmatch(given.strip()):
+            return LocalSigner(bytes.fromhex(given.strip().removeprefix("0x")))
+    elif isinstance(given, bytes):
+        return LocalSigner(bytes(given))
+    elif isinstance(key := getattr(given, "key", None), bytes):
+        if len(key) == 32:  # eth-account's LocalAccount exposes its private key as `key`.
+            return LocalSigner(bytes(key))
+        if isinstance(getattr(given, "sign", None), _METHOD):
+            return given  # type: ignore[return-value]  # a signer of ours, or one with its interface
+    raise BadKeystore(
+        "the signer must be a private key, or an account that holds one",
+        hint="Pass eth_account's Account.from_key(…), a tallystick.LocalSigner, or the private key as hex.",
+    )
+
+
+class _Bound:
+    def method(self) -> None: ...
+
+
+_METHOD: Final = type(_Bound().method)
+
 
 if TYPE_CHECKING:
     pass
