@@ -4,7 +4,7 @@ The governor approves one service per subject by assigning it a role. The servic
 payment is ordered, and the AML rules (`tallystick.contracts.aml`) read the attestation when the
 payment executes. The attestation's id is the payment digest that the payer signs, so a service can
 attest only once per payment and resubmission is harmless. Expired attestations are deleted by
-`tallystick.contracts.holds.lapse`.
+`tallystick.contracts.holds.expire_entries`.
 """
 
 from tallystick.contracts import outcomes

@@ -69,8 +69,8 @@ def marks() -> Iterator[Mark]:
 
 
 def page() -> str:
-    """Return the text of controls.md. Raise `ValueError` if a marker names an unknown control, or
-    if a control has no evidence.
+    """Return the text of compliance-controls.md. Raise `ValueError` if a marker names an unknown
+    control, or if a control has no evidence.
     """
     shown = defaultdict(list)
     for mark in marks():

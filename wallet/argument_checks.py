@@ -1,7 +1,7 @@
 """Converts the arguments of SDK calls and reports common mistakes, such as passing a file path as a
 token.
 
-Payment fields are validated in `core.build`.
+Payment fields are validated in `core.tx_builder`.
 """
 
 import os

@@ -104,7 +104,7 @@ def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClien
 
 class HttpSide:
     """Reads blocks and receipts from a running node for a ledger comparison. Implements
-    `comparing.ComparedLedger`.
+    `ledger_diff.ComparedLedger`.
     """
 
     def __init__(self, name: str, client: NodeClient) -> None:

@@ -2,7 +2,7 @@
 response.
 
 A segment is a msgpack array of [key, value] pairs. Rows are unordered and each appears once
-(`restoring` counts them). In a response, each segment has a 4-byte length prefix. A zero length
+(`restore` counts them). In a response, each segment has a 4-byte length prefix. A zero length
 followed by the SHA-256 of all segments ends the response, so that truncation is detected.
 
 This module also defines which tables are backed up. The node's own votes and other commitments are

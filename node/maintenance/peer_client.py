@@ -1,8 +1,8 @@
 """Requests blocks and snapshots from validators over the node-to-node transport (mutual TLS with
 pinned keys), using only the catch-up channel.
 
-Other messages, such as votes and payments, are ignored. `rebuilding` and `fetching` verify the
-responses.
+Other messages, such as votes and payments, are ignored. `rebuild` and `snapshot_download` verify
+the responses.
 """
 
 import asyncio
@@ -74,8 +74,8 @@ def answers(question: CatchUpMessage, message: CatchUpMessage) -> bool:
 
 
 class CatchUpClient:
-    """Implementation of `fetching.SnapshotSources` over peer connections, which are opened on the first
-    call to `members`.
+    """Implementation of `snapshot_download.SnapshotSources` over peer connections, which are opened
+    on the first call to `members`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
@@ -152,7 +152,7 @@ class CatchUpClient:
 
 class PeerBlocks:
     """Requests blocks from the validators in rotation. Its `ask` method implements
-    `rebuilding.AskPeers`.
+    `rebuild.AskPeers`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:

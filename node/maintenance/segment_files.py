@@ -8,7 +8,7 @@ no nonce limit applies. The file name, which determines the file's position, is 
 so a modified, truncated or renamed file fails to decrypt.
 
 Files without the magic prefix are read as plaintext. Encryption provides confidentiality;
-`restoring` and `pruning` verify the contents, and `backup_segments` defines their format.
+`restore` and `pruner` verify the contents, and `backup_segments` defines their format.
 """
 
 import os

@@ -72,8 +72,9 @@ class SealedStore:
         *,
         resident: bytes | None = None,
     ) -> None:
-        """Wrap the database `below`, which is closed with this store. See `sealing.RowKeyHasher` for
-        `height_tables`. `resident` is the prefix of the table held in memory.
+        """Wrap the database `below`, which is closed with this store. See
+        `row_encryption.RowKeyHasher` for `height_tables`. `resident` is the prefix of the table
+        held in memory.
         """
         self._below = below
         self._ring = ring

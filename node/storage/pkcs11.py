@@ -35,7 +35,7 @@ class _Logins:
 
 
 class TokenKey:
-    """Implementation of `key_encryption.KeyEncryption` that uses a PKCS#11 session.
+    """Implementation of `key_encryption_key.KeyEncryption` that uses a PKCS#11 session.
 
     A session ends when the token is removed or a network HSM restarts, and the next call opens a
     new one. Keys pass through the token as readable session objects, so each is destroyed before

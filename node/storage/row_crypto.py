@@ -21,8 +21,8 @@ HEIGHT_NAME_BYTES: Final = 9
 
 
 def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) -> list[bytes]:
-    """Apply `sealing.Names.opaque` to each key. `height_tables` is the concatenated prefixes of the
-    tables keyed by height.
+    """Apply `row_encryption.RowKeyHasher.opaque` to each key. `height_tables` is the concatenated
+    prefixes of the tables keyed by height.
     """
     keyed = blake2b(key=name_key, digest_size=NAME_BYTES).copy
     hidden = []

@@ -161,7 +161,7 @@ async def repair(
         books: The store and its vault.
         kinds: All kinds of records.
         discard_unreadable: Also delete the records whose keys are missing.
-        wait_s: See `forgetting.erase`; 0 if no service is running.
+        wait_s: See `erasure.erase`; 0 if no service is running.
     """
     vault = books.keys
     differences = await compare(books)

@@ -16,7 +16,7 @@ REASONS_MAX: Final = 5
 
 def reasons_for(features: Features, weights: Sequence[float]) -> tuple[Reason, ...]:
     """Return up to `REASONS_MAX` reasons for a score, strongest first. `weights` comes from
-    `models.scoring.Model.weights`.
+    `models.score_scale.Model.weights`.
     """
     weight = dict(zip(NAMES, weights, strict=True))
     topics = [(sum(weight[name] for name in names), words) for names, words in _TOPICS]

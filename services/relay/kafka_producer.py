@@ -69,7 +69,7 @@ FENCED_POLL_S: Final = 2.0
 
 class KafkaTopic:
     """A transactional producer for the event topic and its position topic. Implements
-    `relaying.Topic`.
+    `publisher.Topic`.
     """
 
     def __init__(self, config: RelayConfig, relay: str) -> None:

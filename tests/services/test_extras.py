@@ -58,7 +58,7 @@ def stopped_node(installed: Installation) -> str:
 
 def node(installed: Installation, _: RunningNetwork) -> None:
     installed.run("ledger", "verify", "--config", stopped_node(installed))
-    installed.import_all("node.api", "node.runtime", "node.storage", "node.upkeep")
+    installed.import_all("node.api", "node.runtime", "node.storage", "node.maintenance")
 
 
 def books(installed: Installation, network: RunningNetwork) -> None:
@@ -68,7 +68,7 @@ def books(installed: Installation, network: RunningNetwork) -> None:
         installed.run("payees", "add", "Acme", network.account("central-bank").hex(), *caller)
         assert "Acme" in installed.run("payees", "list", *caller)
         assert "1000.00" in installed.run("account", "history", *caller).replace(",", "")
-    installed.import_all("node.books", "node.people", "node.iso")
+    installed.import_all("services.books", "services.personal_data", "services.iso")
 
 
 def events(installed: Installation, network: RunningNetwork) -> None:
@@ -76,7 +76,7 @@ def events(installed: Installation, network: RunningNetwork) -> None:
     (installed.folder / "relay.toml").write_text(config + "participant = 99\n")
     output = installed.run("relay", "run", "--config", "relay.toml", exit_code=1)
     assert "99" in output
-    installed.import_all("node.relay")
+    installed.import_all("services.relay")
     installed.python("from cloudevents.core.bindings.kafka import KafkaMessage, from_binary")
 
 
@@ -88,7 +88,7 @@ def fraud(installed: Installation, _: RunningNetwork) -> None:
     author = ("--as", "anna", "-k", "key.json", "--password-file", "password")
     small = ("--days", 10, "--people", 100, "--towns", 2)
     assert "made by anna" in installed.run("fraud", "train", *author, *small)
-    installed.import_all("node.fraud")
+    installed.import_all("services.fraud")
 
 
 def charts(installed: Installation, _: RunningNetwork) -> None:

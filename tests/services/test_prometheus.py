@@ -138,7 +138,7 @@ def test_a_killed_node_is_one_page(watched: Watched) -> None:
     assert told["receiver"] == "page"
     (alarm,) = told["alerts"]
     assert alarm["annotations"]["summary"] == "bank-d is not responding"
-    assert alarm["annotations"]["runbook"].endswith("alert-runbooks.md#nodedown")
+    assert alarm["annotations"]["runbook"].endswith("alarms.md#nodedown")
     # Others miss the member, which follows from the first alarm: it is known, and nobody is called for it.
     held_back = watched.pair.wait_alarm("MemberUnreachable")
     assert held_back["status"]["state"] == "suppressed"

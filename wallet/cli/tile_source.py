@@ -20,7 +20,7 @@ FILE_BYTES_MAX: Final = bounds.RECEIPT_BYTES_MAX
 
 
 def fetch_from(where: str) -> Callable[[str], bytes]:
-    """Return a `tiles.Fetch` function for a directory or URL.
+    """Return a `log_tiles.Fetch` function for a directory or URL.
 
     The function raises `Refused` if a file is missing or too large, or if the server does not
     respond.

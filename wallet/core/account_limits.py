@@ -146,8 +146,8 @@ def _hours(window: object, time_ms: int) -> dict[int, int]:
 
 
 _Window: TypeAlias = tuple[int, int, int, tuple[tuple[int, int], ...]]
-"""An AML window as encoded by `contracts.aml.windows`: the latest hour, its amount, the total of
-the earlier hours, and their individual amounts.
+"""An AML window as encoded by `contracts.aml.rolling_window`: the latest hour, its amount, the
+total of the earlier hours, and their individual amounts.
 """
 
 

@@ -1,8 +1,8 @@
 """Verifies the validators' readiness signatures for a protocol upgrade, and describes what each
 protocol level adds.
 
-`wallet.reads.protocol_level` collects the signatures from the nodes, and `contracts.levels` defines
-the levels.
+`wallet.reads.protocol_level` collects the signatures from the nodes, and
+`contracts.protocol_levels` defines the levels.
 """
 
 from collections import Counter

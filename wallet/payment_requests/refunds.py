@@ -2,7 +2,7 @@
 
 A payment's refunds form a numbered sequence, and each refund's id is derived from the payment and
 that number. A wallet adds up all earlier refunds before it uses the next id, and the ledger accepts
-each id only once. `core.refunds` derives the ids and names, and `UsedIds` looks up whether an id
+each id only once. `core.refund_ids` derives the ids and names, and `UsedIds` looks up whether an id
 was used.
 """
 

@@ -1,8 +1,8 @@
 """Queries nodes for the network's protocol level, the levels that they support, and their readiness
 to upgrade.
 
-`wallet.core.levels` validates readiness signatures. The release that a node reports is not
-verified.
+`wallet.core.upgrade_readiness` validates readiness signatures. The release that a node reports is
+not verified.
 """
 
 import asyncio

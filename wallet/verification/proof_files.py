@@ -1,4 +1,6 @@
-"""Reads and verifies proof files. Wraps `network.proofs.document` to raise the SDK's own errors."""
+"""Reads and verifies proof files. Wraps `network.proofs.json_format` to raise the SDK's own
+errors.
+"""
 
 from dataclasses import replace
 from decimal import Decimal

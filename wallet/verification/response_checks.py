@@ -3,7 +3,7 @@
 This module decides whether a receipt belongs to the wallet's transaction. A malicious validator can
 sign the same digest with its own key, and the receipt for those bytes reports WRONG_KEYS under that
 digest. The signed bytes are therefore compared, and different bytes count only if the account's
-keys signed them. The cryptographic checks are in `network.proofs.verify`.
+keys signed them. The cryptographic checks are in `network.proofs.verifier`.
 """
 
 from collections.abc import Callable, Mapping

@@ -3,7 +3,7 @@ validators.
 
 An outline's certified header contains the transaction root, so matching transactions can be
 accepted from any source. This module sets the order of the sources and records the height from
-which the ledger has full blocks. Outlines come from `fetching` and `unarchive`.
+which the ledger has full blocks. Outlines come from `snapshot_download` and `unarchive`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -184,7 +184,7 @@ def _whole_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, 
 
 
 class BlockSources(Protocol):
-    """The subset of `fetching.SnapshotSources` that this module uses."""
+    """The subset of `snapshot_download.SnapshotSources` that this module uses."""
 
     async def members(self) -> list[NodeId]: ...
 

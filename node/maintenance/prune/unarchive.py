@@ -1,9 +1,9 @@
 """Restores archived blocks to the ledger, highest first, together with their derived rows.
 
-The archive is not trusted. Each file is verified like a ledger (`chain`), including certificates,
-from its pruning boundary up to the ledger's first block, and is then applied in one atomic write.
-Expiry window entries are rebuilt from the blocks at the end; if that is interrupted, repeat the
-call. Checkpoints are not restored, because a newer checkpoint covers the old ones.
+The archive is not trusted. Each file is verified like a ledger (`chain_checks`), including
+certificates, from its pruning boundary up to the ledger's first block, and is then applied in one
+atomic write. Expiry window entries are rebuilt from the blocks at the end; if that is interrupted,
+repeat the call. Checkpoints are not restored, because a newer checkpoint covers the old ones.
 """
 
 from collections.abc import Container, Iterator, Sequence

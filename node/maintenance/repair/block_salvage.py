@@ -3,7 +3,7 @@
 This happens when no node has the blocks between these and the validators' oldest blocks: either the
 node was offline too long, or a block is damaged here and pruned everywhere else. An archive file
 starts with the pruning boundary below its first block, so the first block after a gap cannot be
-archived. `pruning` archives blocks of intact ledgers.
+archived. `pruner` archives blocks of intact ledgers.
 """
 
 from collections.abc import Iterator

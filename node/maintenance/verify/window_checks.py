@@ -1,8 +1,8 @@
 """Verification depth 3 for expiry windows: checks each window's entries against its state record.
 
 An open window's rows, in order, must match its running hash. A closed window's sorted entries must
-match its Merkle root. `chain.check_state` verifies the records themselves, and depth 4 checks the
-entries against the blocks.
+match its Merkle root. `chain_checks.check_state` verifies the records themselves, and depth 4
+checks the entries against the blocks.
 """
 
 from tallystick.network.proofs.expiry_windows import (

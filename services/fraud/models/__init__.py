@@ -1,3 +1,3 @@
 """Fraud models, which turn a payment's features into an anomaly score. Each implements
-`scoring.Model`.
+`score_scale.Model`.
 """

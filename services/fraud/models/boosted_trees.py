@@ -21,7 +21,7 @@ Rows = Sequence[Features]
 
 
 class TrainedTrees:
-    """A trained LightGBM model. Implements `scoring.Model`."""
+    """A trained LightGBM model. Implements `score_scale.Model`."""
 
     def __init__(
         self, text: str, scale: Scale, digest: bytes, spread: FeatureDistributions | None = None

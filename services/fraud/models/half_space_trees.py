@@ -49,7 +49,7 @@ _read: Final = attrgetter(*READS)
 
 
 class OnlineTrees:
-    """Unsupervised anomaly model based on half-space trees. Implements `scoring.Model`."""
+    """Unsupervised anomaly model based on half-space trees. Implements `score_scale.Model`."""
 
     digest = DIGEST
 

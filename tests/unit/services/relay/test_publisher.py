@@ -41,7 +41,7 @@ class Shelf:
 
 @dataclass
 class ShelfTopic:
-    """Implements `relaying.Topic`. `fate` is asked before and after each commit, and may raise."""
+    """Implements `publisher.Topic`. `fate` is asked before and after each commit, and may raise."""
 
     shelf: Shelf
     fate: Callable[[], None] = lambda: None
@@ -83,7 +83,7 @@ def _entry(place: str, height: int) -> Entry:
 
 @dataclass
 class Ledger:
-    """Implements `relaying.Source`; the books come to `height`."""
+    """Implements `publisher.Source`; the books come to `height`."""
 
     height: int = BLOCKS
     away: int = 0

@@ -39,7 +39,7 @@ def honest(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage |
 
 
 class Members:
-    """`fetching.SnapshotSources`: members' ledgers behind their own serving code, a clock that moves when somebody waits."""
+    """`snapshot_download.SnapshotSources`: members' ledgers behind their own serving code, a clock that moves when somebody waits."""
 
     def __init__(self, lab: Lab, nodes: tuple[int, ...] = (0, 1, 2), **spoil: Spoil) -> None:
         self.lab = lab

@@ -1,4 +1,4 @@
-"""Every question, asked by every kind of viewer: `seeing.SEEN` holds for answers, searches and sums, and refusals tip nobody off."""
+"""Every question, asked by every kind of viewer: `visibility.SEEN` holds for answers, searches and sums, and refusals tip nobody off."""
 
 from collections.abc import Callable
 from dataclasses import replace
