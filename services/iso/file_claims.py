@@ -1,9 +1,10 @@
 """Records on the ledger which pain.001 has used a `MsgId`, so that a restore cannot forget it.
 
 An order without a UETR is identified by its account, `MsgId` and position. A second file with the
-same `MsgId` and shifted or added orders would therefore pay some orders twice. Before the gateway
-pays such an order, it uses up the file's key with a marker (`wallet.core.marker_transactions`). The marker's
-note is a hash of the file's amounts, so it contains no personal data.
+same `MsgId` would therefore pay an order again if it moves the order, or adds or removes its UETR.
+Before the gateway pays any order, it uses up the file's key with a marker
+(`wallet.core.marker_transactions`). The marker's note is a hash of the file's payment ids and
+amounts, which the ledger records anyway.
 """
 
 import asyncio
@@ -14,15 +15,15 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import ASK_S, Earlier, PaidBefore
-from tallystick.services.iso.message_ids import file_key_of, uetr_in
-from tallystick.services.iso.order_files import amounts_hash
+from tallystick.services.iso.message_ids import file_key_of
+from tallystick.services.iso.order_files import payments_hash
 from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.stored_messages import unsealed
 from tallystick.services.personal_data.vault import Vault
 
 _CLAIM: Final = b"pain.001".ljust(16, b"\0")
-"""The first half of a claim's note. The second half is `amounts_hash`."""
+"""The first half of a claim's note. The second half is `payments_hash`."""
 _OTHER_FILE: Final = refused(
     OTHER_CONTENT,
     "MsgId was already used by another file, which may have paid this order. Do not pay it again.",
@@ -59,14 +60,8 @@ class FileClaims:
         return None
 
     async def claim(self, payments: Sequence[tuple[store.Row, Message]]) -> dict[int, Verdict]:
-        """Claim the files of orders without a UETR, and return by row why an order must not be
-        paid.
-        """
-        files = {
-            row.number: file_key_of(message)
-            for row, message in payments
-            if message.order and uetr_in(message) is None
-        }
+        """Claim the files of customer orders, and return by row why an order must not be paid."""
+        files = {row.number: file_key_of(message) for row, message in payments if message.order}
         if not files:
             return {}
         notes = await self._notes(set(files.values()))
@@ -86,7 +81,7 @@ class FileClaims:
 
 
 def _note(summary: Message) -> bytes:
-    return _CLAIM + amounts_hash(summary)
+    return _CLAIM + payments_hash(summary)
 
 
 def _verdict(claim: Earlier, note: bytes) -> Verdict | None:

@@ -19,12 +19,12 @@ from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.execution_dates import FUTURE_DATE, too_early
 from tallystick.services.iso.interbank.original_payments import originals_of
+from tallystick.services.iso.legacy_orders import LegacyOrders, index_legacy_orders
 from tallystick.services.iso.message_ids import key_of, key_of_other_content, said_in
 from tallystick.services.iso.order_files import (
     REUSED_ID,
     REUSED_ID_TEXT,
     Known,
-    LegacyOrders,
     is_summary,
     with_summaries,
 )
@@ -108,8 +108,9 @@ class Intake:
         """
 
     async def begin(self) -> None:
-        """Delete the messages of files that a previous process did not finish reading."""
+        """Delete the messages of partly read files, and index the orders of earlier releases."""
         await self._database.keep(store.drop_unreleased)
+        await index_legacy_orders(self._database, self._vault)
 
     async def take(self, pieces: Iterable[bytes], is_request: bool = False) -> Taken:
         """Validate and store the messages of a file, which is given in chunks of any size.
@@ -136,15 +137,15 @@ class Intake:
             return taken
 
     async def _read(self, pieces: Iterable[bytes], taken: Taken) -> None:
-        messages, legacy = with_summaries(read_in_parts(pieces)), LegacyOrders(self._known)
+        messages = with_summaries(read_in_parts(pieces))
+        legacy = LegacyOrders(self._database, self._known)
         now = datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
         while some := await asyncio.to_thread(_next, messages, now):
             originals = await originals_of(self._database, (each.content for each in some))
             new = await asyncio.to_thread(rows_for, self._vault, some, originals)
-            new = await legacy.rekeyed(new, some)
-            for summary in filter(is_summary, some):
-                if await legacy.contradicts(summary):
-                    raise _reused_id(summary)
+            new, changed = await legacy.rekeyed(new, some)
+            if changed is not None:
+                raise _reused_id(changed)
             keys = {each.key for each in new}
             known = await self._known(keys)
             files = [it for it in some if is_summary(it) and key_of(it) not in known]

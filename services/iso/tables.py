@@ -70,6 +70,21 @@ Index("iso_answers_of", ANSWERS.c.message)
 _STAGED: Final = ANSWERS.c.staged == 1
 Index("iso_answers_staged", ANSWERS.c.id, sqlite_where=_STAGED, postgresql_where=_STAGED)
 
+LEGACY_ORDERS: Final = Table(
+    "iso_legacy_orders",
+    STORE,
+    Column("key", LargeBinary, primary_key=True),
+    Column("file_key", LargeBinary),
+    Column("position", Integer),
+)
+"""Customer orders that an earlier release stored (`legacy_orders`). Rows outlive an erasure.
+
+- `key`: the order's key in `MESSAGES`, which is its id on the ledger.
+- `file_key`: a hash of the debited account and the `MsgId`, or NULL until the order is indexed.
+- `position`: the order's 1-based position in its pain.001.
+"""
+Index("iso_legacy_orders_file", LEGACY_ORDERS.c.file_key, LEGACY_ORDERS.c.position)
+
 GATEWAY: Final = Table(
     "iso_gateway",
     STORE,

@@ -25,7 +25,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import Running, message, received, running
-from tests.unit.network.iso20022.samples import agent
+from tests.unit.network.iso20022.samples import account, agent
 
 DURABLE = ("release", "sign", "end")
 """The writes to the store after which a backup differs."""
@@ -282,3 +282,51 @@ async def test_a_reused_msgid_that_is_accepted_while_the_nodes_are_down_pays_not
             assert await hub.answers(customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
         assert await hub.work() == ["RJCT AM05"] * 2
     assert await received(net) == balance + 1_00
+
+
+def with_uetr(file: str, position: int, uetr: str) -> str:
+    """Give a UETR to the order at a 0-based position."""
+    end = list(re.finditer("</EndToEndId>", file))[position].end()
+    return f"{file[:end]}<UETR>{uetr}</UETR>{file[end:]}"
+
+
+def swapped_accounts(id_: str) -> tuple[str, str]:
+    file = customer_file(id_, "1.00")
+    (ours,) = re.findall("<PmtInf>.*</PmtInf>", file, re.DOTALL)
+    other = ours.replace(account("DbtrAcct"), account("DbtrAcct", "DE02120300000000202051"))
+    file = file.replace("<NbOfTxs>1<", "<NbOfTxs>2<", 1)
+    return file.replace(ours, ours + other), file.replace(ours, other + ours)
+
+
+def swapped_uetr(id_: str) -> tuple[str, str]:
+    file, uetr = customer_file(id_, "1.00", "1.00"), str(uuid.uuid4())
+    return with_uetr(file, 0, uetr), with_uetr(file, 1, uetr)
+
+
+def added_uetrs(id_: str) -> tuple[str, str]:
+    file = customer_file(id_, "1.00", "1.00")
+    return file, with_uetr(with_uetr(file, 0, str(uuid.uuid4())), 1, str(uuid.uuid4()))
+
+
+def removed_uetrs(id_: str) -> tuple[str, str]:
+    return added_uetrs(id_)[::-1]
+
+
+@pytest.mark.parametrize("is_checked_on_intake", [True, False])
+@pytest.mark.parametrize("files", [swapped_accounts, swapped_uetr, added_uetrs, removed_uetrs])
+async def test_the_same_amounts_under_other_payment_ids_pay_nothing_after_a_restore(
+    net, office, monkeypatch, files, is_checked_on_intake
+):
+    empty, balance = back_up(office), await received(net)
+    first, second = files(uuid.uuid4().hex)
+    async with running(office) as hub:
+        assert await hub.answers(first) == ["ACSC"] * 2
+    restore(empty)
+    async with running(office) as hub:
+        intake = hub.hub.inbox._intake
+        if not is_checked_on_intake:  # as when the nodes are unreachable
+            monkeypatch.setattr(intake, "_reused", None)
+        taken = await intake.take([second.encode()])
+        said = await hub.work()
+    assert await received(net) == balance + 2_00
+    assert taken.bad.reason == "DU01" if is_checked_on_intake else "RJCT AM05" in said
