@@ -1,0 +1,39 @@
+"""The relay and the fraud service serve health checks and exit cleanly on SIGTERM."""
+
+import http.client
+import json
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+
+
+@pytest.mark.parametrize("service", ["relay", "fraud"])
+def test_a_service_is_healthy_until_sigterm(tmp_path: Path, service: str) -> None:
+    found(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
+    with socket.socket() as broker:  # bound but not listening, so the relay keeps retrying
+        broker.bind(("127.0.0.1", 0))
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        lines = ['books = "net/books/books.toml"', f'listen = "127.0.0.1:{port}"']
+        if service == "relay":
+            lines.append(f'brokers = ["127.0.0.1:{broker.getsockname()[1]}"]')
+        config = tmp_path / f"{service}.toml"
+        config.write_text("\n".join(lines))
+        command = [sys.executable, "-m", "tallystick", service, "run", "--config", str(config)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout is not None
+                assert f"127.0.0.1:{port}" in process.stdout.readline()
+                connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+                connection.request("GET", "/healthz")
+                assert json.load(connection.getresponse()) == {"status": "ok"}
+                connection.close()
+                process.terminate()
+                assert process.wait(30) == 0
+            finally:
+                process.kill()
