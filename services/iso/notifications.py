@@ -1,7 +1,7 @@
-"""Tells a payment hub of each entry in its bank's accounts as it happens: one camt.054 each, in ledger order, exactly once.
+"""Sends the payment hub one camt.054 per booked entry, exactly once and in ledger order.
 
-Names and contents follow from the place on the ledger, so whoever makes a notification again makes the same one. Not here: where they go and
-how far that has come (`outbox`).
+File names and contents are derived from the ledger position, so a regenerated notification is
+identical. `outbox` publishes the files and tracks progress.
 """
 
 import asyncio
@@ -24,43 +24,51 @@ from tallystick.services.iso.account_reports import Reporter, ReportFile, has_pl
 from tallystick.services.iso.report_entries import entries_of
 
 LOOK_S: Final = 0.2
-"""Between two looks into the books when there was nothing new."""
+"""Interval between polls of the books database when there is nothing new."""
 TOGETHER_MAX: Final = 1_000
-"""Entries of one step, which the disk takes together."""
+"""Number of entries per batch. A batch is synced to disk together."""
 AGAIN_S: Final = 1.0
-"""Before the next attempt at whatever does not answer."""
+"""Delay before retrying after an error."""
 
 log = structlog.get_logger("iso")
 
 
 class Outbox(Protocol):
-    """Where notifications go. `OperationalError` for what passes: the same is tried again."""
+    """A destination for notifications. It raises `OperationalError` for errors that can be
+    retried.
+    """
 
     async def position(self) -> Place | None:
-        """Up to which place everything has been put; None: nothing ever was."""
+        """Return the ledger position up to which everything has been published, or None if it is
+        new.
+        """
         ...
 
     async def put(self, files: Sequence[ReportFile], until: Place) -> None:
-        """Let these appear, each exactly once, and remember the place: either both happens or nothing, whenever the process dies."""
+        """Publish each file exactly once and save the position, atomically even if the process
+        crashes.
+        """
         ...
 
 
 @dataclass(slots=True)
 class Notifier:
-    """Follows the books of one bank."""
+    """Follows the books database and writes a camt.054 for each entry in one bank's accounts."""
 
     reporter: Reporter
     outbox: Outbox
     accounts: frozenset[bytes] | None = None
-    """Whose entries are told; None: all accounts of the bank."""
+    """The accounts whose entries are reported, or None for all of the bank's accounts."""
     begin: Place | None = None
-    """Behind which place a new outbox begins; None: with whatever happens from now on."""
+    """The position after which a new outbox starts, or None to start at the latest block."""
     ending: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set it to end after the page that is on its way."""
+    """Set this event to stop after the current batch."""
     _waits: str = ""
 
     async def run(self, once: bool = False) -> None:
-        """Tell what happens until `ending`; with `once`, until there is nothing new."""
+        """Write notifications until `ending` is set or, with `once`, until there are no new
+        entries.
+        """
         while not self.ending.is_set():
             progressed = await retry(self.step, self._blocked, AGAIN_S, self.ending)
             self._waits = ""
@@ -72,11 +80,15 @@ class Notifier:
     def _blocked(self, why: str) -> None:
         """Log why notifications are blocked, once per reason."""
         if why != self._waits:
-            log.warning("notifications wait", why=why)
+            log.warning("notifications are blocked; will retry", why=why)
         self._waits = why
 
     async def start(self) -> Place:
-        """Let a new outbox begin, and return up to which place everything has been told. `Refused(NOT_READY)` while there are no books."""
+        """Initialize the outbox if it is new, and return the position that it has reached.
+
+        Raises:
+            Refused: NOT_READY if the books database has not been initialized yet.
+        """
         place = await self.outbox.position()
         if place is None:
             newest: Place = await self.reporter.books.ask(_newest)
@@ -85,7 +97,7 @@ class Notifier:
         return place
 
     async def step(self) -> bool:
-        """Put the next entries. False if there was no new block."""
+        """Publish the next batch of notifications, or return False if there is no new block."""
         place = await self.start()
         files, until = await self.reporter.books.ask(self._after, place)
         if until <= place:
@@ -94,7 +106,7 @@ class Notifier:
         return True
 
     def _after(self, look: Look, place: Place) -> tuple[list[ReportFile], Place]:
-        """The notifications of the next entries, and up to where there are no others."""
+        """Return the next notifications after `place`, and the position that they cover."""
         newest = _newest(look)
         if newest <= place:
             return [], place

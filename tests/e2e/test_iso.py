@@ -210,7 +210,7 @@ def test_an_order_without_a_uetr_is_given_back_and_its_recall_ends(
     assert received(network) == before + 2 * 20_50 - 20_00
     wait_for(lambda: f"<OrgnlUETR>{uetr}" in in_folder(hub, "received"), "bank A has the return")
     recall = payment(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-3</Id>")
-    wait_for(lambda: "20.00 of 20.50 EUR came back" in ask(hub, recall), "the recall ends")
+    wait_for(lambda: "20.00 of 20.50 EUR was returned" in ask(hub, recall), "the recall ends")
 
 
 def in_folder(hub: LocalHub, name: str) -> str:

@@ -111,7 +111,7 @@ def test_an_account_is_found_by_its_number_and_alias_on_the_ledger_too(filled: F
         (lambda: asks(first=open_day(ZONE)), "DT01", "has not ended yet"),
         (lambda: asks("camt.052", open_day(ZONE) + timedelta(days=1)), "DT01", "has not started yet"),
         (lambda: asks(first=closed_days(ZONE)[3], last=closed_days(ZONE)[1]), "DT01", "ends before its start date"),
-        (lambda: asks(first=open_day(ZONE) - timedelta(days=DAYS_MAX + 1), last=open_day(ZONE)), "DT01", "more than 366 days"),
+        (lambda: asks(first=open_day(ZONE) - timedelta(days=DAYS_MAX + 1), last=open_day(ZONE)), "DT01", "the limit of 366 days"),
     ],
 )  # fmt: skip
 def test_what_cannot_be_reported_is_refused_with_the_reason(

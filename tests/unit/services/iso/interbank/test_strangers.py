@@ -83,7 +83,7 @@ async def test_cards_of_strangers_and_older_ones_are_refused_with_a_reason(town,
         later = town.now_ms + 3_600_000
         for card, why in (
             (old, "descriptor is outdated"),
-            (structs.replace(new, made_ms=6), "0 of the 1 signatures"),
+            (structs.replace(new, made_ms=6), "0 of the 1 required signatures"),
             (structs.replace(new, chain=7), "another network"),
             (birch.sign(structs.replace(new, made_ms=later)), "in the future"),
             (
@@ -148,7 +148,7 @@ async def test_nothing_is_said_to_another_key_and_no_redirect_is_followed(
         monkeypatch.setattr(birch.taking, "handle", elsewhere)
         await alder.cards.know(birch.renew_card(3))
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
-        assert (end.code, "answered 307" in end.sentence, len(heard)) == ("", True, 1)
+        assert (end.code, "returned HTTP 307" in end.sentence, len(heard)) == ("", True, 1)
 
 
 async def test_whoever_sends_too_much_or_too_slowly_is_cut_off(town, tmp_path, monkeypatch):
