@@ -1,4 +1,4 @@
-"""What the tests of commands have in common."""
+"""Fixtures shared by the CLI tests."""
 
 import logging
 import sys
@@ -11,7 +11,9 @@ import structlog
 
 @pytest.fixture(autouse=True)
 def _logging_as_before() -> Iterator[None]:
-    """A command that runs a node points all logs at its own standard error, which ends with it."""
+    """Restore logging after each test. A command that runs a node redirects all logs to its own
+    stderr, which is closed when it exits.
+    """
     handlers, level = logging.getLogger().handlers[:], logging.getLogger().level
     hooks = sys.excepthook, threading.excepthook, sys.unraisablehook
     yield

@@ -1,4 +1,6 @@
-"""`tallystick network alarms` writes files that Prometheus and Alertmanager take as they are, or says what is in the way."""
+"""Tests that `tallystick network alarms` either writes valid Prometheus and Alertmanager files or
+explains the problem.
+"""
 
 import json
 import shutil
@@ -15,7 +17,7 @@ from tallystick.network.transport.tls import make_identity
 
 NOW_MS = 1_700_000_000_000
 AWKWARD = "Zürich 'A' \"B\" {{ $labels }} #1: x"
-"""A network may have any name that shows."""
+"""A name that needs escaping. Any printable text is a valid network name."""
 
 
 @pytest.fixture

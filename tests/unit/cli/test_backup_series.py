@@ -1,4 +1,6 @@
-"""A series of backups keeps its newest, and deletes nothing that it has not made."""
+"""Tests that backup rotation keeps the newest backups and never deletes files that it did not
+create.
+"""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

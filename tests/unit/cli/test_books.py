@@ -1,4 +1,6 @@
-"""`tallystick books init` for a network that exists, and what it says of files that were mixed up."""
+"""Tests for `tallystick books init` on an existing network, including errors for swapped input
+files.
+"""
 
 import json
 import shutil

@@ -1,4 +1,6 @@
-"""`tallystick node check`: every fault that would stop the next start, told before it."""
+"""Tests that `tallystick node check` reports every problem that would prevent the node from
+starting.
+"""
 
 import asyncio
 import json
@@ -36,7 +38,7 @@ def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def node(founded: Path, tmp_path: Path) -> Path:
-    """bank-a's folder in a network of its own, with ports that the system has free."""
+    """Return bank-a's directory in a fresh copy of the network, configured with free ports."""
     shutil.copytree(founded, tmp_path / "net")
     folder = tmp_path / "net" / "nodes" / "bank-a"
     config = load_config(folder / "node.toml")
@@ -159,7 +161,7 @@ def test_a_port_that_is_taken_is_told_unless_the_node_itself_runs(node: Path) ->
 
 
 def test_an_observer_is_checked_by_its_own_rules(node: Path) -> None:
-    """Genesis does not list it, and that is no fault."""
+    """An observer is not listed in the genesis document, which is not an error."""
     observer = node.parent.parent / "observers" / "regulator"
     text = (observer / "node.toml").read_text()
     port = load_config(observer / "node.toml").api_port

@@ -1,4 +1,6 @@
-"""A real node makes checkpoints; two commands fetch and verify them, and the history's consistency is proven over HTTPS."""
+"""Tests for the commands that fetch and verify a real node's checkpoints, and for consistency
+proofs over HTTPS.
+"""
 
 import json
 import time
@@ -39,7 +41,7 @@ def newest(network: RealNetwork) -> int:
 
 
 def config_of(network: RealNetwork) -> Path:
-    """The founded configuration with the ports that the system chose."""
+    """Return the node's configuration file, updated with the ports that the OS assigned."""
     source = network.folder / "nodes" / "bank-a" / "node.toml"
     lines = [
         f"api_port = {network.member.api.port}" if line.startswith("api_port") else line
@@ -63,7 +65,7 @@ def test_what_show_keeps_verify_proves_as_document_and_as_note(network: RealNetw
         assert run("checkpoint", "show", *asked, "--height", 10, "--out", file, *more)[0] == 0
         code, said = run("checkpoint", "verify", file, "--genesis", genesis)
         assert (code, "VERIFIED" in said) == (0, True), said
-        # The first character of the link; in a note, that of the history's root.
+        # Change the first character of the block hash, or of the history root in a note.
         before, found, rest = file.read_text().partition("\n11\n" if more else '"link": "')
         file.write_text(before + found + ("1" if rest[0] == "0" else "0") + rest[1:])
         code, said = run("checkpoint", "verify", file, "--genesis", genesis)

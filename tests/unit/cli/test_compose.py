@@ -1,4 +1,6 @@
-"""A node that must not start says why: a key that is not the listed one, a peer that is missing, a file that is none."""
+"""Tests that a node explains why it refuses to start, such as a wrong key, a missing peer or an
+invalid file.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -68,7 +70,9 @@ def with_other_pin(config: NodeConfig, folder: Path) -> NodeConfig:
 
 
 def with_other_peer(config: NodeConfig, folder: Path) -> NodeConfig:
-    """A peer whose file and pin agree, and who is somebody else."""
+    """Return a configuration whose peer has a matching certificate and pin, but for the wrong
+    identity.
+    """
     pin = make_identity("peer", folder / "peer.key", folder / "peer.crt").hex()
     other = replace(config.peers[0], tls_key_hash=pin, certificate=folder / "peer.crt")
     return replace(config, peers=(other,))
@@ -100,7 +104,7 @@ def test_a_wrong_file_is_a_sentence(
     sentence: str,
 ) -> None:
     config = spoil(replace(config_of(network), data=tmp_path / "data"), tmp_path)
-    for _ in range(2):  # nothing was left locked by the first try
+    for _ in range(2):  # the first attempt must not leave anything locked
         with pytest.raises(OperationalError, match=sentence):
             compose_node(config)
 

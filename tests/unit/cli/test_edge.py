@@ -1,4 +1,6 @@
-"""What `tallystick network edge` writes: names are people's text, addresses are checked, certificates are named."""
+"""Tests for the output of `tallystick network edge`: names are treated as free text, addresses are
+validated, and certificates are referenced.
+"""
 
 import json
 from collections.abc import Callable
@@ -23,7 +25,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def changed(made: Path, tmp_path: Path) -> Callable[..., Path]:
-    """`changed(name=…)`: a network file whose first endpoint says something else."""
+    """Return a function that writes a network file with fields of the first endpoint overridden."""
 
     def write(where: str = "endpoints", **fields: Any) -> Path:
         document = json.loads((made / "network.json").read_text())
@@ -43,7 +45,7 @@ def haproxy(network: Path, *more: str) -> Result:
 
 
 def servers(text: str, backend: str) -> list[str]:
-    """The labels and addresses of a backend's servers."""
+    """Return the label and address of each server in `backend`."""
     part = text.partition(f"backend {backend}\n")[2].partition("\n\n")[0]
     lines = [line.split() for line in part.splitlines() if line.startswith("    server ")]
     return [f"{words[1]} {words[2]}" for words in lines]
@@ -75,7 +77,7 @@ def test_a_name_becomes_a_label_that_no_other_has(
     changed: Callable[..., Path], name: str, label: str
 ) -> None:
     if name == "bank-b":
-        name = "bank b"  # two names in one file differ, their labels would not
+        name = "bank b"  # a distinct name that maps to the same label
     found = [line.split()[0] for line in servers(haproxy(changed(name=name)).stdout, "nodes-ready")]
     assert found[0] == label
     assert len({each.lower() for each in found}) == 4

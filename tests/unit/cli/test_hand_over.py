@@ -1,4 +1,6 @@
-"""`tallystick node hand-over`: what it asks, and what it says of the answer."""
+"""Tests for the request that `tallystick node hand-over` sends and for how it reports the
+response.
+"""
 
 import json
 from pathlib import Path
@@ -60,7 +62,7 @@ def test_a_member_may_be_named_and_a_machine_reads_the_answer(
 def test_a_node_that_does_not_lead_may_be_stopped_at_once(
     network: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`hand-over && stop` is what people write."""
+    """Operators write `hand-over && stop`, so the command must succeed on a follower."""
     answering(monkeypatch, {"code": "NOT_LEADER", "detail": "…", "leader": 2})
     done = run(network)
     assert (done.exit_code, "is not the leader (validator 2 is)" in done.output) == (0, True)

@@ -1,4 +1,6 @@
-"""`tallystick ledger` by hand: a running node is backed up, a stopped one looked at, damaged, mended by its peers, restored."""
+"""Tests for the `tallystick ledger` commands: backing up a running node, and verifying, repairing
+and restoring a stopped one.
+"""
 
 import asyncio
 import json
@@ -42,13 +44,13 @@ def run(*words: object) -> Result:
 def document(*words: object, code: int = 0) -> dict[str, Any]:
     result = run(*words, "--json")
     assert result.exit_code == code, result.output
-    # The node under test runs in this process, and logs where the command speaks.
+    # The node runs in this process, so its logs are mixed into the command's output.
     found: dict[str, Any] = json.loads(result.stdout[result.stdout.index("{\n") :])
     return found
 
 
 class Grounds:
-    """A founded network that has settled some payments, with an observer that followed; both stand still."""
+    """A stopped network with some settled payments, and an observer that followed it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -57,13 +59,14 @@ class Grounds:
         self.genesis = folder / "genesis.json"
         self.backup = folder / "backup"
         self.key = ("--key", f"file:{self.member.parent / 'keys' / 'storage.key'}")
-        """Opens the backup."""
+        """The command-line arguments for the key that decrypts the backup."""
         self.online: dict[str, Any] = {}
         self.refused: list[Result] = []
         self.compared: dict[str, Any] = {}
 
     def grow(self) -> None:
-        # Pruning ends at the newest checkpoint, and the clock would put one among these few blocks every ten seconds.
+        # Pruning stops at the latest checkpoint, and by default a timer would add one among these
+        # few blocks every ten seconds.
         with RealNetwork(self.folder, Parameters(checkpoint_ms=86_400_000)) as network:
             _listens_at(self.member, "api_port", network.member.api.port)
             for number in range(1, 1 + PAYMENTS):
@@ -125,7 +128,7 @@ def grounds(tmp_path_factory: pytest.TempPathFactory) -> Grounds:
 
 @pytest.fixture
 def data(grounds: Grounds) -> Iterator[Path]:
-    """The member's data folder, as it was before the test once the test is over."""
+    """Yield the validator's data directory, and restore it after the test."""
     folder = grounds.member.parent / "data"
     copy = folder.with_name("data-before")
     shutil.copytree(folder, copy)
@@ -136,7 +139,7 @@ def data(grounds: Grounds) -> Iterator[Path]:
 
 @contextmanager
 def opened(toml: Path) -> Iterator[NodeStore]:
-    """The ledger of a node that stands still."""
+    """Open the ledger of a stopped node."""
     settings = load_config(toml)
     store = open_store(settings.data, keys_of(settings))
     try:
@@ -146,7 +149,9 @@ def opened(toml: Path) -> Iterator[NodeStore]:
 
 
 def damage(toml: Path, key: bytes, value: bytes) -> None:
-    """As a bad disk below LevelDB's checksums, or a bad hand, would: the row is sealed properly, and wrong."""
+    """Write a correctly encrypted row with wrong contents, simulating tampering or corruption that
+    LevelDB's checksums miss.
+    """
     with opened(toml) as store:
         store.write([{key: value}])
 
@@ -157,7 +162,7 @@ def first_row(toml: Path, table: bytes) -> tuple[bytes, bytes]:
 
 
 def state_root(toml: Path, height: int) -> str:
-    """After this block."""
+    """Return the state root after the block at `height`."""
     with opened(toml) as store:
         return read_block(store, height).result.state_root.hex()
 
@@ -188,7 +193,8 @@ def test_the_backup_and_the_stopped_node_are_sound_to_the_last_level(grounds: Gr
         assert found["transactions"] == PAYMENTS
         if grounds.backup in words:
             assert (found["height"], found["state_root"]) == (online["height"], online["state_root"])  # fmt: skip
-    # The nodes went on after the backup, and the first block of a minute changes the state: it closes a window.
+    # The nodes kept running after the backup, and the first block of each minute changes the state
+    # by closing a window.
     for toml in (grounds.member, grounds.observer):
         assert state_root(toml, online["height"]) == online["state_root"]
     shown = run("verify", "--config", grounds.member)
@@ -209,13 +215,15 @@ def test_pruning_leaves_what_a_payment_may_still_wait_for(grounds: Grounds) -> N
 
 @pytest.fixture
 def archive(grounds: Grounds, data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """What the member has let go of, as if its payments were days old; its configuration names the folder."""
+    """Prune the validator as if its payments were days old, and yield the archive directory named
+    in its configuration.
+    """
     folder = data.with_name("archive")
     before = grounds.member.read_text()
     said = f'[storage]\narchive = "{folder}"\nkeep_days = 0\n'
     grounds.member.write_text(before.replace("[storage]\n", said))
     monkeypatch.setattr(pruner, "reserved_since_ms", lambda time_ms, _: time_ms)
-    monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1)  # a file for each block, however few there are
+    monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1)  # one file per block, even for a short chain
     try:
         assert document("prune", "--config", grounds.member, "--archive", folder)["files"] > 2
         yield folder
@@ -262,7 +270,7 @@ def test_what_does_not_come_back_is_named_and_is_no_success(
 def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
     grounds: Grounds,
 ) -> None:
-    """The observer's ledger, while the member runs."""
+    """Repair the observer's ledger while the validator is running."""
     damage(grounds.observer, schema.at_height(schema.BLOCK, 3), b"rot")
     found = document("verify", "--config", grounds.observer, "--level", "records", code=3)
     assert [(each["table"], each["height"]) for each in found["findings"]] == [("blocks", 3)]
@@ -280,7 +288,7 @@ def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
 
 
 class RunningMember:
-    """The founded member again, on a port that the observer knows."""
+    """Restarts the validator on the port that the observer expects."""
 
     def __init__(self, grounds: Grounds) -> None:
         self.grounds = grounds
@@ -372,7 +380,7 @@ def test_two_ledgers_that_differ_leave_evidence(
     assert run("backup", "--config", grounds.member, "--to", backup).exit_code == 0
     evidence = tmp_path / "evidence.json"
     words = (backup, grounds.member, "--genesis", grounds.genesis, "--evidence", evidence)
-    assert run("compare", *words).exit_code == 0  # the same wrong row on both sides
+    assert run("compare", *words).exit_code == 0  # both ledgers have the same wrong row
     damage(grounds.member, key, value)
     shown = run("compare", *words)
     assert shown.exit_code == 3

@@ -1,4 +1,6 @@
-"""A ledger is looked at without any right to write its folder, and every refusal says what is the matter."""
+"""Tests that a ledger can be inspected without write access to its directory, and that each error
+states its cause.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +23,9 @@ from tests.unit.node.storage.test_temporary_copy import read_only
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """Where every user may look: pytest's own folders are for one."""
+    """Yield a path in a world-readable temporary directory. Pytest's own directories are private to
+    one user.
+    """
     with TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name) / "data"

@@ -1,4 +1,4 @@
-"""Commands that require an empty folder accept the root of a new volume."""
+"""Tests that commands which require an empty directory accept the root of a new volume."""
 
 from pathlib import Path
 

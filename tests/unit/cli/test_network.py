@@ -1,4 +1,4 @@
-"""`tallystick network init` and `token`: what they make works, what they refuse says what to do."""
+"""Tests that `tallystick network init` and `token` produce working output and actionable errors."""
 
 import json
 import stat
@@ -236,7 +236,9 @@ def test_ports_beyond_the_last_are_refused_before_anything_is_made(tmp_path: Pat
 def test_a_network_is_told_what_it_tolerates(
     tmp_path: Path, engine: str, members: int, sentence: str
 ) -> None:
-    """⌈2n/3⌉ members decide under PBFT, a majority under Raft; two members survive no fault at all."""
+    """A quorum is ⌈2n/3⌉ validators under PBFT and a majority under Raft. Two validators tolerate
+    no faults.
+    """
     command = ["init", str(tmp_path), "--engine", engine, "--members", str(members)]
     assert f"tolerates      {sentence}\n" in RUNNER.invoke(network_app, command).output
 

@@ -1,4 +1,6 @@
-"""Records of a real node, fetched and verified by two commands: an account, an asset, the rules, and an account that is none."""
+"""Tests for the commands that fetch and verify state records from a real node: an account, an
+asset, the AML rules and a nonexistent account.
+"""
 
 import json
 import time
@@ -80,7 +82,7 @@ def test_a_record_is_not_anothers_and_its_absence_is_not_claimed(network: RealNe
 
 
 def test_any_byte_of_the_file_may_be_changed_and_it_is_refused(network: RealNetwork) -> None:
-    """White space is free; everything else is signed, or spelt in one way."""
+    """Only whitespace may vary. Everything else is signed or has a single valid spelling."""
     record, genesis = record_of(network, "asset/USD"), genesis_of(network)
     file = record_to_bytes(record)
     for at in range(0, len(file), 7):
@@ -95,7 +97,7 @@ def test_any_byte_of_the_file_may_be_changed_and_it_is_refused(network: RealNetw
 def test_a_bank_reads_the_rules_and_its_own_account_and_no_other(network: RealNetwork) -> None:
     own, other = root_account(network, 2), root_account(network, 1)
     assert [ask(network, name, "bank-a").status for name in (own, "rules")] == [200, 200]
-    for name in (other, NOBODY):  # whether it exists is not said either
+    for name in (other, NOBODY):  # the error does not reveal whether the account exists
         assert ask(network, name, "bank-a").code == "FOREIGN_ACCOUNT"
 
 
@@ -116,7 +118,8 @@ def test_the_commands_fetch_and_verify(network: RealNetwork, tmp_path: Path) -> 
         words = ["record", "show", name, "--out", str(file), "--network", str(asked)]
         shown = CliRunner().invoke(app, [*words, "--token-file", str(token), "--json"])
         assert shown.exit_code == 0, shown.output
-        assert f'"exists": {str(exists).lower()}' in shown.output  # the node logs to the same place
+        # the output also contains the node's logs
+        assert f'"exists": {str(exists).lower()}' in shown.output
         verify = ["record", "verify", str(file), "--genesis", str(genesis)]
         done = CliRunner().invoke(app, verify)
         assert (done.exit_code, "VERIFIED" in done.output) == (0, True), done.output

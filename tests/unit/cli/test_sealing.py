@@ -1,4 +1,6 @@
-"""`tallystick node rekey` and `seal`, and what a node says of a key that is wrong, missing or new."""
+"""Tests for `tallystick node rekey` and `seal`, and for a node's messages about a wrong, missing or
+new storage key.
+"""
 
 import asyncio
 import json
@@ -30,7 +32,7 @@ ROWS = {b"t%04d" % number: b"%d" % number for number in range(700)}
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
-    """The folder of bank-a, freshly founded."""
+    """Return bank-a's directory in a newly created network."""
     made = RUNNER.invoke(network_app, ["init", str(tmp_path / "net"), "--members", "1"])
     assert made.exit_code == 0, made.output
     return tmp_path / "net" / "nodes" / "bank-a"
@@ -49,7 +51,7 @@ def configure(node: Path, old: str, new: str) -> None:
 
 
 def new_key(node: Path) -> str:
-    """Names a fresh key as the one to go over to; its id."""
+    """Create a key, configure it as `new_key` and return its id."""
     make_key_file(node / "keys" / "next.key")
     configure(node, "[storage]", '[storage]\nnew_key = "file:keys/next.key"')
     return open_key("file:keys/next.key", node).id
@@ -174,7 +176,7 @@ async def test_a_running_node_goes_over_when_it_is_asked_and_lives_on_when_it_ca
 
     rekeying = KeyRotationService(store, keys)  # type: ignore[arg-type]
     ignore_rekey_signal()
-    os.kill(os.getpid(), signal.SIGUSR1)  # while it starts: neither heard nor deadly
+    os.kill(os.getpid(), signal.SIGUSR1)  # during startup, the signal is ignored
     await rekeying.start()
     for number in (1, 2, 3):
         os.kill(os.getpid(), signal.SIGUSR1)
@@ -186,7 +188,7 @@ async def test_a_running_node_goes_over_when_it_is_asked_and_lives_on_when_it_ca
     assert code == 0, output
     assert json.loads(output)["running"] is True
     await rekeying.stop()
-    os.kill(os.getpid(), signal.SIGUSR1)  # and while it stops
+    os.kill(os.getpid(), signal.SIGUSR1)  # it is also ignored during shutdown
     assert head_of(node / "data").key == open_key("file:keys/next.key", node).id
     assert dict(store.scan(b"")) == ROWS
     store.close()
@@ -195,7 +197,9 @@ async def test_a_running_node_goes_over_when_it_is_asked_and_lives_on_when_it_ca
 def test_what_is_restored_from_a_backup_is_sealed_under_the_nodes_key(
     node: Path, tmp_path: Path
 ) -> None:
-    """A ledger that was made by the node itself, backed up, moved away and restored, each by its command."""
+    """The node creates a ledger, which is then backed up, moved aside and restored with the CLI
+    commands.
+    """
     config = load_config(node / "node.toml")
     genesis = genesis_from_json(config.genesis.read_bytes())
     store = open_store(config.data, [open_key("file:keys/storage.key", node)])

@@ -1,4 +1,6 @@
-"""A spare's folder: fresh keys beside the old configuration, and what the others must be told."""
+"""Tests for preparing a spare's directory with new keys and the old configuration, and for the
+details that other banks need.
+"""
 
 import json
 import shutil
@@ -68,7 +70,9 @@ def test_a_lost_disk_leaves_a_spare_that_says_what_is_still_to_be_put_back(tmp_p
 
 
 def test_a_spare_knows_the_banks_that_joined_after_the_founding(tmp_path: Path) -> None:
-    """Their certificates lie in the old node's folder. Where they were lost with it, the command says so."""
+    """Their certificates are stored in the old node's directory. The command reports any that were
+    lost with it.
+    """
     found(NetworkPlan(tmp_path / "network", members=4), NOW_MS)
     old = load_config(tmp_path / "network" / "nodes" / "bank-b" / "node.toml")
     make_identity("bank-h", tmp_path / "tls.key", tmp_path / "tls.crt")
@@ -155,7 +159,7 @@ def test_a_new_bank_makes_its_keys_and_learns_what_the_governor_needs(tmp_path: 
     made = {path.name for path in (tmp_path / "bank-h" / "keys").iterdir()}
     assert made == {"vote.key", "guard", "checkpoint.key", "tls.key", "tls.crt", "storage.key"}
     again = CliRunner().invoke(node_app, words)
-    assert again.exit_code == 1  # no key is ever overwritten
+    assert again.exit_code == 1  # existing keys are never overwritten
     assert "exists" in again.output
 
 

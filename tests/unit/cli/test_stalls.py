@@ -1,4 +1,6 @@
-"""`tallystick why-stalled` and `evidence list`: sentences for people, the answer itself for machines, and a word about a silent node."""
+"""Tests for `tallystick why-stalled` and `evidence list`: text output, JSON output and the message
+for an unresponsive node.
+"""
 
 import json
 from collections.abc import Callable
@@ -126,7 +128,7 @@ def listed(folder: Path, *more: str) -> Result:
 
 
 def holding(monkeypatch: pytest.MonkeyPatch, *documents: Any, room: int = 99) -> list[str]:
-    """A node that holds these, and tells `room` of them at once."""
+    """Fake a node that stores `documents` and returns at most `room` of them per response."""
     asked: list[str] = []
 
     def ask(settings: object, path: str, token: str) -> dict[str, object]:

@@ -1,4 +1,6 @@
-"""The history of a real node as static files: exported twice, served by a web server, audited by one who trusts none of it."""
+"""Tests for exporting a real node's history as static files, serving them over HTTP and auditing
+them as an untrusting third party.
+"""
 
 import threading
 from collections.abc import Iterator
@@ -21,7 +23,7 @@ from tallystick.network.proofs.signed_notes import (
 from tests.security.real_node import RealNetwork
 from tests.unit.cli.test_checkpoints import config_of, network, newest, run
 
-__all__ = ["network"]  # the fixture: one node for this module, too
+__all__ = ["network"]  # re-export the fixture, so that this module gets its own node
 
 WITNESS = Ed25519PrivateKey.from_private_bytes(b"\x07" * 32)
 WITNESS_KEY = NoteKey("w.example/7", WITNESS.public_key().public_bytes_raw(), COSIGNATURE_V1)
@@ -34,7 +36,9 @@ class Quiet(SimpleHTTPRequestHandler):
 
 @contextmanager
 def served(folder: Path) -> Iterator[str]:
-    """The standard library's static server: any server of files will do, and this one is always there. nginx is in tests/e2e."""
+    """Serve `folder` with the standard library's static file server. Any file server works;
+    tests/e2e covers nginx.
+    """
     server = ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(folder)))
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
@@ -65,7 +69,9 @@ def wait_for(running: RealNetwork, height: int) -> None:
 
 
 def first_tile(level: Path) -> Path:
-    """Return the file with a level's first entries: a partial one until the node has made 256 blocks, which takes 13 seconds."""
+    """Return the first tile of a tree level. It is a partial tile until the node has produced 256
+    blocks, which takes 13 seconds.
+    """
     (found,) = [*level.glob("000"), *level.glob("000.p/*")]
     return found
 

@@ -1,4 +1,4 @@
-"""`HOST:PORT` is parsed and formatted in one place."""
+"""Tests for parsing and formatting `HOST:PORT` addresses."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""What a command was told to write goes where the user said: into files, links, pipes and devices, whole or not at all."""
+"""Tests for writing command output to files, symlinks, pipes and devices, either completely or not
+at all.
+"""
 
 import os
 import socket
@@ -26,14 +28,16 @@ def names_in(folder: Path) -> list[str]:
 
 @pytest.fixture
 def shared() -> Iterator[Path]:
-    """A folder that other users may enter, unlike pytest's."""
+    """Yield a temporary directory that other users can access, unlike pytest's own."""
     with tempfile.TemporaryDirectory() as folder:
         Path(folder).chmod(0o755)
         yield Path(folder)
 
 
 def as_nobody(code: str, *arguments: object) -> str:
-    """What `code` prints in a process without rights of its own; root may write everywhere, which would show nothing."""
+    """Run `code` in an unprivileged process and return its output. Root would bypass the
+    permissions under test.
+    """
     program = (
         "import os, sys\n"
         "from pathlib import Path\n"
@@ -49,7 +53,7 @@ def as_nobody(code: str, *arguments: object) -> str:
 
 
 def owned(path: Path, mode: int) -> Path:
-    """The path, given to the user as whom `as_nobody` runs."""
+    """Give `path` to the user that `as_nobody` runs as, set its mode and return it."""
     if os.getuid() == 0:
         os.chown(path, 65534, 65534)
     path.chmod(mode)
@@ -112,7 +116,7 @@ def test_an_existing_file_stays_unless_it_may_be_replaced(tmp_path: Path) -> Non
 def test_a_link_stays_and_its_target_is_written(tmp_path: Path) -> None:
     (tmp_path / "far").mkdir()
     (tmp_path / "latest").symlink_to("far/out")
-    for content in (OLD, NEW):  # at first the link leads nowhere yet
+    for content in (OLD, NEW):  # the symlink is dangling on the first pass
         check_writable(tmp_path / "latest")
         write_output(tmp_path / "latest", content)
         assert (tmp_path / "latest").is_symlink()
@@ -122,8 +126,8 @@ def test_a_link_stays_and_its_target_is_written(tmp_path: Path) -> None:
 def test_a_pipe_gets_the_bytes_and_stays_a_pipe(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     os.mkfifo(path)
-    check_writable(path)  # with no reader yet: it must not wait for one
-    content = NEW * 50_000  # more than a pipe holds
+    check_writable(path)  # must not block although there is no reader yet
+    content = NEW * 50_000  # larger than the pipe buffer
     copy = tmp_path / "copy"
     with copy.open("wb") as output, subprocess.Popen(["cat", str(path)], stdout=output):
         write_output(path, content, replace=False)

@@ -1,4 +1,6 @@
-"""A node's configuration: every setting from one file, every fault named at once."""
+"""Tests for the node configuration, which is loaded from one file and reports all errors
+together.
+"""
 
 from dataclasses import fields, replace
 from pathlib import Path
@@ -65,7 +67,7 @@ def test_the_settings_reference_lists_every_setting() -> None:
     section = page.split("\n## `node.toml`")[1].split("\n## ")[0]
     settings = [each.name for kind in (NodeConfig, StorageConfig, PeerConfig) for each in fields(kind)]  # fmt: skip
     missing = {name for name in settings if f"| `{name}` |" not in section}
-    assert missing == {"source", "storage", "peers"}  # the file's own path, and two tables
+    assert missing == {"source", "storage", "peers"}  # the file's own path and two TOML tables
 
 
 def test_a_small_file_is_enough_and_paths_are_relative_to_it(folder: Path) -> None:
@@ -292,7 +294,9 @@ def test_a_line_pasted_below_one_that_sets_the_same_is_said_to_stand_there_twice
 
 
 def test_every_setting_says_what_it_is() -> None:
-    """Unit, default and reason stand under the field; only the plainest go without."""
+    """Each field's docstring gives its unit, default and rationale. Only self-explanatory fields
+    are exempt.
+    """
     source = Path(__file__).resolve().parents[3] / "node" / "config.py"
     text = source.read_text()
     body = text[text.index("class NodeConfig") : text.index("def validate")]

@@ -1,6 +1,7 @@
-"""The network that an app's tests get, but for one module and not for the session.
+"""Overrides the `tallystick_network` fixture with module scope instead of session scope.
 
-Its nodes would else run beside thousands of later tests, and write into the logs that these capture. `test_app_page` uses it as an app does.
+Otherwise its nodes would keep running during thousands of later tests and pollute their captured
+logs. `test_app_page` uses the fixture as an application would.
 """
 
 import inspect

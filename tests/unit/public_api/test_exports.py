@@ -1,4 +1,6 @@
-"""The public face: complete, lazy, and the same to a type checker as to Python."""
+"""Tests that the public API is complete, imported lazily, and identical at runtime and for type
+checkers.
+"""
 
 import ast
 import subprocess
@@ -16,13 +18,13 @@ HEAVY = ("aiohttp", "web3", "eth_account", "eth_keyfile", "typer", "rich", "py_e
 
 
 def loaded_after(code: str) -> set[str]:
-    """Top-level modules that a fresh interpreter has loaded after this code."""
+    """Return the top-level modules loaded after running `code` in a fresh interpreter."""
     script = f"{code}\nimport sys; print(' '.join({{name.split('.')[0] for name in sys.modules}}))"
     return set(printed_by(script).splitlines()[-1].split())
 
 
 def printed_by(code: str) -> str:
-    """What a fresh interpreter prints when it runs this code."""
+    """Return the output of running `code` in a fresh interpreter."""
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     return done.stdout
 
@@ -72,7 +74,9 @@ def test_the_type_checker_is_told_the_same_names() -> None:
 
 
 def test_help_is_there_at_once_because_it_loads_little() -> None:
-    """The time to the first word is that of the imports, so they are what is bounded: a clock would measure the machine."""
+    """Imports dominate startup time, so this test limits their number. A time limit would depend on
+    the machine.
+    """
     code = "import sys; sys.argv=['tallystick','--help']\nimport tallystick.__main__ as m\ntry: m.main()\nexcept SystemExit: pass"
     words = printed_by(f"{code}\nprint(len(sys.modules))").split()
     assert "receipt" in words

@@ -1,4 +1,6 @@
-"""What an installation says of itself: its version, and what a node lacks where only a wallet was installed."""
+"""Tests that an installation reports its version, and that a wallet-only installation reports what
+it lacks to run a node.
+"""
 
 import signal
 import subprocess
@@ -48,7 +50,9 @@ def test_a_wallet_alone_has_its_commands() -> None:
 
 
 def test_ctrl_c_while_the_command_is_being_loaded_ends_it_without_a_traceback() -> None:
-    """The signal comes when the first module of ours is looked for, whenever that is."""
+    """The signal is raised at the first import of a project module, so the test does not depend on
+    timing.
+    """
     code = """
 import os, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background is born deaf to it

@@ -1,4 +1,6 @@
-"""Real nodes, TLS and disks: a member comes back under its spare id while payments go on, and nothing is lost."""
+"""Tests with real nodes, TLS and disks in which a validator rejoins under its spare id while
+payments continue without loss.
+"""
 
 import time
 from collections.abc import Callable
@@ -14,12 +16,14 @@ from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.cli import membership
 
 OLD, SPARE = 1, 501
-"""Of bank-b."""
+"""The validator id and spare id of bank-b."""
 PATIENCE_S = 120.0
 
 
 def network_with_spare(folder: Path) -> tuple[RunningNetwork, PreparedSpare]:
-    """Four members that know the spare's TLS key, and the spare's folder."""
+    """Return a network of four validators that trust the spare's TLS key, and the prepared
+    spare.
+    """
     network = RunningNetwork(folder)
     port = free_base_port(2)
     old = load_config(folder / "nodes" / "bank-b" / "node.toml")
@@ -57,7 +61,7 @@ def pay(wallet: BlockingWallet, network: RunningNetwork, count: int) -> int:
 
 
 def activate(network: RunningNetwork, made: PreparedSpare) -> None:
-    """As the bank's operator does it, at the command line."""
+    """Activate the spare through the CLI, as the bank's operator would."""
     words = ["activate-spare", "--member", str(OLD), "--spare", str(SPARE), "--json"]
     words += ["--vote-key", made.keys.vote_key.hex()]
     words += ["--tls-key-hash", made.keys.tls_key_hash.hex()]
@@ -73,21 +77,22 @@ def test_a_bank_with_a_lost_disk_comes_back_under_its_spare_id(tmp_path: Path) -
     try:
         with network.blocking_wallet("central-bank") as mint:
             assert isinstance(mint.issue(network.account("bank-a"), "100.00", "USD"), Settled)
-        network.stop_node("bank-b")  # its disk is gone for good
+        network.stop_node("bank-b")  # its disk is permanently lost
         with network.blocking_wallet("bank-a") as bank:
             assert pay(bank, network, 3) == 0
             activate(network, made)
             voters = ("bank-a", "bank-c", "bank-d", "bank-b-spare")
             wait_for_epoch(network, 1, *voters)
             assert pay(bank, network, 3) == 1
-            # The spare's vote is needed now: a network of four goes on with three, and it is one of them.
+            # A quorum needs three of the four validators, so the spare's vote is now required.
             network.stop_node("bank-d")
             assert pay(bank, network, 3) == 1
             network.start_node("bank-d")
             wait_for_epoch(network, 1, "bank-d")
         spare = network._nodes["bank-b-spare"]
         assert spare.driver.status().node == SPARE
-        # Whoever finds the old disk finds no peer: its identity is put out.
+        # A node started from the old disk cannot connect to any peer, because its identity was
+        # removed.
         dialled = [network._nodes[name].links for name in ("bank-c", "bank-d")]
         refused = max(links.counters.refused for links in dialled)
         network.start_node("bank-b")

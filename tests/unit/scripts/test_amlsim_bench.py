@@ -1,4 +1,6 @@
-"""The bench on AMLSim, with a made-up sample that has the same leak: every payment between marked accounts is small."""
+"""Tests for the AMLSim benchmark, using a synthetic sample with the same label leak: every payment
+between flagged accounts is small.
+"""
 
 import io
 import tarfile

@@ -1,4 +1,4 @@
-"""The books of the bench answer as real ones do."""
+"""Tests that the benchmark's generated books database answers queries like a real one."""
 
 from pathlib import Path
 

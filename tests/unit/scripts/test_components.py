@@ -1,4 +1,6 @@
-"""Each build has a list of its components that is whole: what is locked, what lies here from others, what is joined into the page."""
+"""Tests that each build's software bill of materials lists all locked, vendored and bundled
+components.
+"""
 
 import json
 import re
@@ -25,7 +27,7 @@ def test_what_always_comes_with_the_package_is_what_is_locked(wheel: dict[str, A
     }
     assert len(always) > 40
     assert locked.items() <= always.items()
-    assert always.keys() - locked.keys() <= {"plyvel"}  # locked for some versions of Python only
+    assert always.keys() - locked.keys() <= {"plyvel"}  # locked only for some Python versions
 
 
 def test_every_component_has_its_licence_and_a_place_in_the_graph(wheel: dict[str, Any]) -> None:

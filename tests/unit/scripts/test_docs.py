@@ -1,4 +1,6 @@
-"""The generated reference is up to date, and the manual builds into a site without broken links."""
+"""Tests that the generated reference is up to date and that the manual builds without broken
+links.
+"""
 
 import re
 import shutil

@@ -1,4 +1,4 @@
-"""The ledger that the bench of growth begins with is one that the node's own start and `ledger verify` believe."""
+"""Tests that the growth benchmark's generated ledger passes node startup and `ledger verify`."""
 
 from pathlib import Path
 

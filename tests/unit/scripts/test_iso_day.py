@@ -1,4 +1,6 @@
-"""The demo's messages are real ones, and the libraries that read its answers back find what is wrong."""
+"""Tests that the demo's ISO 20022 messages are valid, and that the libraries which parse the
+responses detect errors.
+"""
 
 from pathlib import Path
 

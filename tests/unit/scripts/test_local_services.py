@@ -1,4 +1,6 @@
-"""`./scripts/services` says at once what would keep a server from starting."""
+"""Tests that `./scripts/services` immediately reports problems that would prevent a server from
+starting.
+"""
 
 import os
 import stat
@@ -43,7 +45,7 @@ def test_a_server_of_another_user_is_not_said_to_be_down(tmp_path: Path) -> None
     assert local_services.kept_of(theirs).folder == theirs, "nobody has started it yet"
     theirs.mkdir(mode=0o000)
     me = os.geteuid()
-    if me == 0:  # root may enter any folder
+    if me == 0:  # root can access any directory
         os.seteuid(65_534)
     try:
         with pytest.raises(ScriptError, match="run this command with sudo"):

@@ -1,4 +1,4 @@
-"""`./scripts/test` leaves no file of tests out, and runs none twice."""
+"""Tests that `./scripts/test` runs every test file exactly once."""
 
 import runpy
 from collections import Counter

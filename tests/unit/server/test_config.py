@@ -1,4 +1,4 @@
-"""The settings loader behaves the same for all five servers."""
+"""Tests that the settings loader behaves the same for all five servers."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,6 @@
-"""Every metric that an alarm asks for is one that a node, the books, the relay, the hub or the fraud service has, with the labels that the alarm names."""
+"""Tests that every metric and label used by an alert is exported by the node, books service, relay,
+ISO 20022 gateway or fraud service.
+"""
 
 import asyncio
 import re
@@ -32,12 +34,12 @@ from tallystick.services.relay.health import RelayCollector as RelayMeters
 from tallystick.services.relay.publisher import RelayStatus
 
 BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
-"""Labels that prometheus.yml gives to all that a server says."""
+"""Labels that prometheus.yml adds to every scraped series."""
 
 
 @pytest.fixture(scope="module")
 def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
-    """Name → labels, from the registries that the servers show."""
+    """Map each metric name to its labels, using the servers' real registries."""
     folder = tmp_path_factory.mktemp("network")
     found(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
     others = CollectorRegistry()
@@ -68,7 +70,7 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
 
 
 def test_counters_that_alarms_watch_are_there_before_the_first_error() -> None:
-    """`increase` of a counter that begins with the errors is 0."""
+    """`increase` returns 0 for a counter that first appears with the errors already counted."""
     meters = Meters(registry := CollectorRegistry())
     front = Front(Gate(None, {}), Quotas(1, 1, 1, time.monotonic), meters)
     make_frame(front, ROUTES, HANDLERS)
@@ -94,9 +96,9 @@ def test_the_reference_lists_every_metric_with_its_labels(metrics: dict[str, set
 def labels_in(registry: CollectorRegistry) -> dict[str, set[str]]:
     known: dict[str, set[str]] = {}
     for collector, names in registry._collector_to_names.items():
-        for name in names:  # metrics that count something, perhaps nothing yet
+        for name in names:  # declared metrics, which may have no samples yet
             known[name] = set(getattr(collector, "_labelnames", ()))
-    for family in registry.collect():  # those that are read when somebody scrapes
+    for family in registry.collect():  # metrics computed at scrape time
         for sample in family.samples:
             known.setdefault(sample.name, set()).update(sample.labels)
         if not family.samples:

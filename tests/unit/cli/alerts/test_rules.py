@@ -1,4 +1,6 @@
-"""Every alarm fires on what it is about and on nothing else, names metrics that there are, and has its section in the manual."""
+"""Tests that each alert fires only on its own condition, uses existing metrics and has a section in
+the manual.
+"""
 
 import re
 import shutil
@@ -72,7 +74,9 @@ HEALTHY = {
     'tallystick_books_open_alarms{kind="people-keys"}': "0",
     'tallystick_expires_seconds{kind="token",name="books"}': "300000000",
 }
-"""Series → its value in each minute. Time begins at 0 here, so what expires does so in ten years."""
+"""Maps each series to its value per minute. Time starts at 0, so expiry times are about ten years
+away.
+"""
 
 WATCHED = MonitoredNetwork("n", (), "token", token_end_s=300_000_000)
 DAY = 86_400
@@ -132,7 +136,7 @@ WRONG = {
     "ExpiresIn7Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(6 * DAY)),
     "Expired": ('tallystick_expires_seconds{kind="token",name="books"}', "100"),
 }
-"""Alarm → the series that is different then."""
+"""Maps each alert to the series values that trigger it."""
 
 
 def test_every_alarm_has_a_name_of_its_own_and_a_case_here() -> None:
@@ -161,7 +165,7 @@ def test_what_holds_an_alarm_back_is_an_alarm_itself() -> None:
 
 
 def test_texts_name_only_labels_that_their_alarm_has() -> None:
-    """Prometheus writes nothing in the place of a label that is not there."""
+    """Prometheus renders a missing label as an empty string."""
     for each in ALARMS:
         by = re.search(r"by \(([^)]*)\)", each.expression)
         if by is None:
@@ -206,7 +210,9 @@ def test_each_alarm_fires_on_its_own_trouble_alone_and_none_on_a_healthy_network
 
 @NEEDS_PROMTOOL
 def test_errors_in_a_burst_right_after_a_start_call_somebody(tmp_path: Path) -> None:
-    """Prometheus first sees the counter when it already stands at 40. Of a server that runs for long, that says nothing."""
+    """The counter is already 40 when Prometheus first scrapes it. For a long-running server, that
+    would not indicate new errors.
+    """
     (tmp_path / "rules.yml").write_text(rules_file(WATCHED))
     labels = '{network="n",node="bank-a"'
     errors = f'tallystick_http_requests_total{labels},route="submit",status="500"}}'
@@ -236,7 +242,11 @@ def test_errors_in_a_burst_right_after_a_start_call_somebody(tmp_path: Path) -> 
 
 
 def _case(alarm: str, wrong: dict[str, str]) -> dict[str, object]:
-    """After 20 minutes this alarm fires, and no other; after 40 if it waits longer, or none is to fire. Of each value there is one a minute."""
+    """Build a test case in which only `alarm` fires, with one sample per minute.
+
+    The case is evaluated after 20 minutes, or after 40 if the alert takes longer or no alert is
+    expected.
+    """
     is_quick = any(each.name == alarm and each.lasts_s < 1_200 for each in ALARMS)
     series = {
         _placed(name): values if "x" in values else f"{values}+0x40"
@@ -258,6 +268,6 @@ def _case(alarm: str, wrong: dict[str, str]) -> dict[str, object]:
 
 
 def _placed(series: str) -> str:
-    """With the labels that Prometheus adds."""
+    """Return `series` with the labels that Prometheus adds."""
     name, _, labels = series.partition("{")
     return f'{name}{{network="n",node="{name}",{labels}'.replace(",}", "}")

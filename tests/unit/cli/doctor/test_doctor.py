@@ -1,4 +1,6 @@
-"""`tallystick doctor` with a node's configuration: each fault is a line with what to do, and the exit code is the worst one's."""
+"""Tests for `tallystick doctor` with a node configuration. Each problem is reported with a fix, and
+the exit code reflects the most severe one.
+"""
 
 import json
 import os
@@ -29,7 +31,7 @@ def _whole_command() -> None:
 
 @contextmanager
 def held_ports(count: int) -> Iterator[int]:
-    """The first of some neighbouring ports that belong to this test: nobody else can listen there, and nobody answers."""
+    """Reserve `count` consecutive ports without listening on them, and yield the first."""
     base = free_base_port(count)
     with ExitStack() as held:
         for port in range(base, base + count):
@@ -41,7 +43,7 @@ def held_ports(count: int) -> Iterator[int]:
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Path]:
-    """Two members' folders, with ports that this test holds."""
+    """Yield a network directory with two validators, on ports that this test has reserved."""
     with held_ports(8) as base:
         found(NetworkPlan(tmp_path / "net", members=2, banks=2, base_port=base), NOW_MS)
         yield tmp_path / "net"
@@ -101,7 +103,7 @@ def test_a_machine_without_a_configuration_is_looked_at_alone() -> None:
 
 
 def test_files_that_root_has_left_in_a_services_data_are_found(network: Path) -> None:
-    """After a repair as root, for example: the node could not write its own ledger."""
+    """For example, after a repair run as root, the node could no longer write to its ledger."""
     if os.geteuid() != 0:
         pytest.skip("only root can give files away")
     node = network / "nodes" / "bank-a"

@@ -1,4 +1,6 @@
-"""What the doctor says of a peer that answers: a server of this test, which shows a certificate and gives the time that it likes."""
+"""Tests for the doctor's peer checks, using a local server with a configurable certificate and
+clock.
+"""
 
 import threading
 import time
@@ -35,7 +37,7 @@ def known(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Identity]:
 def listening(
     shows: Identity, trusts: Identity, status: int = 400, off_s: float = 0.0
 ) -> Iterator[int]:
-    """The port of a node that answers with a status, and whose clock is off."""
+    """Run a fake peer with the given HTTP status and clock offset, and yield its port."""
 
     class Answer(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

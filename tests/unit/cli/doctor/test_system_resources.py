@@ -1,4 +1,6 @@
-"""What the doctor says of machines that are well, poor or oddly set, each a folder with the kernel's own files."""
+"""Tests for the doctor's checks of healthy, undersized and misconfigured machines, each simulated
+by a directory of kernel files.
+"""
 
 from pathlib import Path
 
@@ -21,7 +23,7 @@ SOUND = {
 
 
 def machine(root: Path, **changed: str) -> dict[str, Finding]:
-    """The findings of a sound machine in which some files say something else."""
+    """Return the findings for a healthy machine with the files in `changed` overridden."""
     for name, text in {**SOUND, **changed}.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
@@ -30,7 +32,7 @@ def machine(root: Path, **changed: str) -> dict[str, Finding]:
 
 def test_a_sound_machine_needs_nothing(tmp_path: Path) -> None:
     found = machine(tmp_path)
-    del found["system"], found["processors"], found["open files"]  # of the machine under this test
+    del found["system"], found["processors"], found["open files"]  # these describe the real machine
     assert {finding.verdict for finding in found.values()} == {Verdict.OK}
 
 
@@ -94,7 +96,9 @@ def test_the_measure_leaves_nothing_behind_and_needs_no_folder_yet(tmp_path: Pat
 
 
 def test_who_holds_a_port_is_named(tmp_path: Path) -> None:
-    """Port 7600 (1DB0) is listened on by nginx; a connection to it from 7601 is none of that."""
+    """nginx listens on port 7600 (0x1DB0). The connection to it from port 7601 is not a
+    listener.
+    """
     (tmp_path / "net").mkdir()
     (tmp_path / "net" / "tcp").write_text(
         "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n"

@@ -1,4 +1,4 @@
-"""What the doctor says of an installation."""
+"""Tests for the doctor's checks of the installed software."""
 
 import sys
 
@@ -16,7 +16,7 @@ def test_this_installation_runs_a_node() -> None:
 def test_a_library_that_cannot_be_loaded_is_named_with_what_it_needs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As where Python has no wheel of the database."""
+    """Simulate a Python version for which the database library has no wheel."""
     monkeypatch.setitem(sys.modules, "plyvel", None)
     found = {finding.about: finding for finding in versions.diagnose_software()}
     assert found["libraries"].verdict is Verdict.MEND

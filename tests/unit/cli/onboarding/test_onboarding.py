@@ -1,4 +1,4 @@
-"""A new bank's node and those of the others get to know each other by two files."""
+"""Tests for onboarding a new bank's node by exchanging an invitation and a node descriptor."""
 
 import json
 import tomllib
@@ -17,7 +17,7 @@ NOW_MS = 1_700_000_000_000
 
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
-    """Two members, and a third bank that runs none yet."""
+    """Return a network with two validators and a third bank that has no validator yet."""
     found(NetworkPlan(tmp_path / "net", members=2, banks=3), NOW_MS)
     return tmp_path / "net"
 
@@ -65,7 +65,7 @@ def test_both_sides_hear_the_same_words_to_compare(network: Path) -> None:
 def test_whoever_changes_an_invitation_on_its_way_changes_what_is_read_to_the_newcomer(
     network: Path,
 ) -> None:
-    """Other token keys would open the new node's interface to a stranger."""
+    """Substituted token keys would give an attacker access to the new node's API."""
     file = network.parent / "invitation.json"
     said = json.loads(run("invite", "--config", config_of(network), "--out", file, "--json").stdout)
     document = json.loads(file.read_text())
@@ -73,7 +73,7 @@ def test_whoever_changes_an_invitation_on_its_way_changes_what_is_read_to_the_ne
     for name, kid in (("as-it-was", None), ("changed", "a stranger's")):
         if kid is not None:
             document["jwks"]["keys"][0]["kid"] = kid
-        file.write_text(json.dumps(document))  # a mail may space it otherwise
+        file.write_text(json.dumps(document))  # email may change the whitespace
         words = ("--id", 7, "--name", "bank-c", "--host", "192.0.2.7", "--folder", network / name)
         heard.append(json.loads(run("prepare", file, *words, "--json").stdout)["invitation"])
     assert heard[0] == said["fingerprint"] != heard[1]
@@ -89,7 +89,9 @@ def test_no_secret_leaves_the_machine(network: Path) -> None:
 
 
 def test_a_private_key_in_the_certificate_s_own_file_stays_at_home(network: Path) -> None:
-    """As HAProxy and others want it; nodes run with such a file, too."""
+    """HAProxy and other tools expect the key and certificate in one file, and nodes accept such
+    files too.
+    """
     node = load_config(config_of(network))
     alone = node.tls_certificate.read_text()
     node.tls_certificate.write_text(node.tls_key.read_text() + alone)
@@ -130,7 +132,9 @@ def test_what_the_operator_wrote_into_his_configuration_stays(network: Path) -> 
 
 
 def test_peers_in_another_form_are_left_alone(network: Path) -> None:
-    """TOML allows `peers = [{…}]`, to which no [[peers]] table can be added."""
+    """TOML allows an inline `peers = [{…}]` array, which cannot be extended with a [[peers]]
+    table.
+    """
     card = json.loads(prepared(network, "--host", "192.0.2.7").stdout)["card"]
     config = config_of(network)
     top, _, _ = config.read_text().partition("[storage]")

@@ -1,4 +1,6 @@
-"""What `install` changes on a machine: a user, the owners of a service's own files, one unit."""
+"""Tests for the changes that `install` makes: a system user, ownership of the service's files, and
+one systemd unit.
+"""
 
 import os
 import shutil
@@ -19,7 +21,7 @@ UID, GID = 4_711, 4_712
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """A system in a folder, which knows the user already."""
+    """Return a fake root file system in which the service user already exists."""
     if os.geteuid() != 0:
         pytest.skip("only root can give files away")
     (tmp_path / "root" / "etc").mkdir(parents=True)
@@ -92,7 +94,7 @@ def test_what_a_link_points_at_is_not_given_away(root: Path, service: Service) -
 def test_a_link_that_the_service_itself_has_made_leads_to_nobody_s_file(
     root: Path, tmp_path: Path
 ) -> None:
-    """Root installs anew, after somebody has got into the service."""
+    """Root reinstalls the service after an attacker has compromised it."""
     found(NetworkPlan(tmp_path / "net", members=1, banks=2), 1_700_000_000_000)
     config = load_config(tmp_path / "net" / "nodes" / "bank-a" / "node.toml")
     treasure = tmp_path / "treasure"

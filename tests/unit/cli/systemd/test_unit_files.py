@@ -1,4 +1,6 @@
-"""A service's unit: what it may do, and that paths stay paths in it. systemd itself checks it where it is installed."""
+"""Tests for the permissions and path quoting in generated systemd units. If systemd is installed,
+it checks the units too.
+"""
 
 import shlex
 import shutil
@@ -30,7 +32,9 @@ from tallystick.services.relay.config import load_config as load_relay
 
 NOW_MS = 1_700_000_000_000
 EXPOSURE_MAX = 15
-"""In tenths, as systemd-analyze counts: 100 is a service without any restriction, 15 one that may only use the network."""
+"""The highest allowed `systemd-analyze` exposure score, in tenths. An unrestricted service scores
+100, and one with only network access scores 15.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +83,7 @@ def setting(service: Service, name: str) -> list[str]:
 
 
 def analyzed(service: Service, folder: Path, *command: str) -> subprocess.CompletedProcess[str]:
-    """What `systemd-analyze` says of the unit. It needs no systemd that runs."""
+    """Run `systemd-analyze` on the service's unit. This does not require a running systemd."""
     if shutil.which("systemd-analyze") is None:
         pytest.skip("there is no systemd-analyze here")
     unit = folder / f"{service.unit}.service"
@@ -158,7 +162,8 @@ def test_only_who_listens_below_1024_gets_the_right_to(member: Service) -> None:
     low = replace(member, ports=(443, 7600))
     assert setting(member, "AmbientCapabilities") == [""]
     assert setting(low, "AmbientCapabilities") == ["CAP_NET_BIND_SERVICE"]
-    assert setting(low, "PrivateUsers") == ["no"]  # such a right counts in the machine's own only
+    # the capability requires the host's user namespace
+    assert setting(low, "PrivateUsers") == ["no"]
 
 
 def test_only_a_member_that_genesis_does_not_list_takes_a_snapshot_by_itself(founded: Path) -> None:

@@ -1,4 +1,6 @@
-"""One clock for time-outs, one for the time of day, and which of its readings count."""
+"""Tests for the node's monotonic clock and wall clock, and for which wall clock readings are
+trusted.
+"""
 
 import time
 
@@ -8,14 +10,14 @@ START_MS = 1_000_000
 
 
 class Machine:
-    """Its two clocks, in milliseconds."""
+    """A fake machine with a wall clock and a monotonic clock, both in milliseconds."""
 
     def __init__(self) -> None:
         self.wall_ms, self.steady_ms = START_MS, 0
         self.clock = WallClock(lambda: self.wall_ms * 1_000_000, lambda: self.steady_ms * 1_000_000)
 
     def pass_time(self, for_ms: int) -> None:
-        """The node reads its clock all the time."""
+        """Advance both clocks, reading the node's clock every 10 ms."""
         for _ in range(for_ms // 10):
             self.wall_ms += 10
             self.steady_ms += 10
@@ -49,7 +51,7 @@ def test_a_changed_clock_counts_once_the_change_has_held() -> None:
 
 def test_one_wrong_reading_never_counts() -> None:
     machine = Machine()
-    for _ in range(5):  # a time server that goes wrong again and again
+    for _ in range(5):  # a time server that fails repeatedly
         machine.wall_ms += 600_000
         machine.pass_time(50)
         assert machine.clock() == machine.wall_ms - 600_000
@@ -69,7 +71,7 @@ def test_a_difference_between_two_readings_is_no_change() -> None:
 
 
 def test_small_steps_that_come_often_are_followed() -> None:
-    """As of a guest whose host corrects its clock every 0.9 s."""
+    """Simulate a virtual machine whose host corrects its clock every 0.9 s."""
     machine = Machine()
     for _ in range(100):
         machine.wall_ms += CLOCK_TOLERANCE_MS + 1

@@ -1,4 +1,6 @@
-"""A configuration that is read again changes the running node, or nothing at all."""
+"""Tests that a configuration reload is applied to the running node either completely or not at
+all.
+"""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""A disk that is slow, full or closed to its node is named before people search elsewhere."""
+"""Tests that a slow, full or unwritable disk is reported to the operator."""
 
 import json
 import os
@@ -86,7 +86,7 @@ def test_a_folder_without_rights_is_told(tmp_path: Path) -> None:
     assert "is not writable" in health.troubles()[0]
 
 
-# What is left behind on a full disk --------------------------------------------------------------------
+# -- halt diagnosis on a full disk --
 
 STORY = """
 import json, resource, signal, sys
@@ -103,7 +103,7 @@ except OSError as error:
 
 
 def halted(folder: Path, bytes_max: int) -> str:
-    """Write a diagnosis where no file may grow beyond so many bytes."""
+    """Write a halt diagnosis in a subprocess whose file size limit is `bytes_max`."""
     command = [sys.executable, "-c", STORY, str(folder), str(bytes_max)]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
@@ -133,7 +133,7 @@ def test_with_room_the_diagnosis_is_whole_and_the_reserve_stays(tmp_path: Path) 
 
 
 def test_a_disk_that_hangs_does_not_keep_a_halted_node_from_ending(tmp_path: Path) -> None:
-    os.mkfifo(tmp_path / "halt-7.json")  # whoever opens it waits for a reader
+    os.mkfifo(tmp_path / "halt-7.json")  # opening a FIFO blocks until there is a reader
     with pytest.raises(OSError, match="the disk is not responding"):
         write_in_time(lambda: write_diagnosis(tmp_path, 7, "halted", None, None, ()), 0.01)
 

@@ -1,4 +1,6 @@
-"""The writer's thread: everything that waits in one sync, database before guard, tokens in order, and no second try."""
+"""Tests for the disk writer thread: pending batches share one sync, the database is written before
+the double-sign guard, completions arrive in order, and failures are not retried.
+"""
 
 import asyncio
 import threading
@@ -17,7 +19,9 @@ from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 
 @dataclass
 class Disk:
-    """Store and guard in one story; the first write waits for `gate`, as a slow disk does."""
+    """A fake store and double-sign guard that log to one list. The first write blocks on `gate` to
+    simulate a slow disk.
+    """
 
     story: list[str] = field(default_factory=list)
     gate: threading.Event = field(default_factory=threading.Event)
@@ -57,7 +61,7 @@ class Guard:
 
 
 class Told:
-    """What the loop was told."""
+    """Records the completions and errors reported to the event loop."""
 
     def __init__(self) -> None:
         self.tokens: list[int] = []
@@ -192,10 +196,10 @@ async def test_a_failed_sync_is_told_once_and_nothing_is_written_after_it() -> N
     await told.changed.wait()
     hand_over(disk, writer, [2, 3])
     await writer.stop()
-    assert disk.story == ["database 1"]  # no guard, no second try
+    assert disk.story == ["database 1"]  # no guard write and no retry
     assert [str(error) for error in told.errors] == ["the database cannot write: no space left"]
     assert told.tokens == []
-    assert disk.store.get(b"newest") == b"3"  # the core still reads what it staged
+    assert disk.store.get(b"newest") == b"3"  # the core can still read its staged writes
 
 
 async def test_a_guard_record_on_a_node_without_a_guard_is_an_error() -> None:

@@ -1,4 +1,6 @@
-"""Readers who wait and leaders who give up, around a scripted core: times, bounds, and what is said when nothing comes."""
+"""Tests for quorum reads and leadership transfer against a scripted core, including timeouts,
+limits and error messages.
+"""
 
 import asyncio
 from itertools import count
@@ -14,7 +16,9 @@ from tallystick.node.runtime.leadership import Leadership
 
 
 class Core:
-    """Remembers what it heard; leads until it is told to hand over, if somebody takes over at all."""
+    """A fake core that records events. It leads until a transfer is requested, if a successor
+    exists.
+    """
 
     def __init__(self) -> None:
         self.heard: list[Event] = []
@@ -40,7 +44,7 @@ async def test_a_reader_is_answered_when_the_core_says_so() -> None:
     reader = asyncio.create_task(core.leadership.read_at_quorum())
     await asyncio.sleep(0)
     assert core.heard == [ReadAtQuorum(1)]
-    core.leadership.readable(2)  # somebody else's, who has gone
+    core.leadership.readable(2)  # the token of another reader that has disconnected
     assert not reader.done()
     core.leadership.readable(1)
     await reader

@@ -1,4 +1,4 @@
-"""Key files, verifiers, redaction, logs and the supervisor."""
+"""Tests for key files, signature verifiers, redaction, logging and the supervisor."""
 
 import asyncio
 import builtins
@@ -124,7 +124,7 @@ def test_keys_that_an_editor_has_saved_again_are_the_same_keys(
 
 
 class Length:
-    """A checker that calls every body bad, with its length as the detail."""
+    """A fake checker that rejects every transaction and reports its length as the detail."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
         return [
@@ -278,7 +278,7 @@ def test_a_watched_number_is_read_when_somebody_looks() -> None:
 def test_a_start_is_told_where_a_service_sees_nothing_of_the_machine(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """systemd's ProcSubset=pid hides /proc/stat. The alarm NodeRestarts counts by this metric."""
+    """systemd's ProcSubset=pid hides /proc/stat. The NodeRestarts alert depends on this metric."""
 
     def open_as_there(file: object, *more: Any, **named: Any) -> Any:
         if str(file) == "/proc/stat":
@@ -396,7 +396,9 @@ async def test_a_hang_up_has_the_configuration_read_again_and_ends_nothing() -> 
 
 
 def test_a_node_whose_terminal_is_closed_ends_in_order() -> None:
-    """The terminal's SIGHUP is no request: nobody would know that the node goes on."""
+    """A SIGHUP from a closed terminal is not a reload request. The node would otherwise keep
+    running unnoticed.
+    """
     script = """
 import asyncio, os, sys
 from tallystick.server.process.supervisor import Supervisor, NodeComponent

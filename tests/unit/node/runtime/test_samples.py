@@ -1,4 +1,6 @@
-"""The signature check is timed inside the node: a few now and then, so that the bench divides by this run's price."""
+"""Tests that the node periodically times a few signature checks, so that benchmarks can normalize
+by the cost measured in the same run.
+"""
 
 from collections.abc import Sequence
 
@@ -20,7 +22,7 @@ SIGNED = msgspec.structs.replace(transfer(), witnesses=(sign_spend(spend_key(1),
 
 
 class Trusting:
-    """Calls every body good."""
+    """A fake checker that accepts every transaction."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
         key = SIGNED.account + SIGNED.id

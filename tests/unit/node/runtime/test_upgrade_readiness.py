@@ -1,4 +1,6 @@
-"""A member gives its word for the next level, and never two that contradict each other."""
+"""Tests that a validator signs readiness for the next protocol level, and never signs two
+conflicting statements.
+"""
 
 from pathlib import Path
 
@@ -17,7 +19,7 @@ from tests.unit.node.core.raising import Levels
 
 
 class Truly(Signer):
-    """Its signatures are what the contracts verify."""
+    """A signer that produces real signatures, which the contracts can verify."""
 
     def sign(self, message: bytes) -> bytes:
         return self.keys.sign_for_the_ledger(self.node, message)
@@ -59,4 +61,5 @@ def test_another_release_does_not_contradict_the_word_that_still_counts(tmp_path
         readiness(lab, tmp_path).ready_for(2)
     lab.pass_time(32_000)
     assert readiness(lab, tmp_path).ready_for(2).member == 1
-    assert readiness(lab, tmp_path).ready_for(2).member == 1  # the same word again
+    # repeating the same statement is allowed
+    assert readiness(lab, tmp_path).ready_for(2).member == 1

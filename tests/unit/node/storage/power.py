@@ -1,4 +1,6 @@
-"""What is left when the power fails: a folder without the names that it was not synced with, a log with half of the write under way."""
+"""Simulates power failures: unsynced directory entries are lost, and the write in progress is
+torn.
+"""
 
 import os
 import random
@@ -17,7 +19,9 @@ FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
 
 
 class Names:
-    """Of the files in one folder. What stands in a file is not this model's business: every byte of it lasts."""
+    """Models which entries of one directory are durable. File contents are assumed to always
+    survive.
+    """
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
         self._folder = folder
@@ -42,7 +46,7 @@ class Names:
             kept.hardlink_to(file)
 
     def power_fails(self) -> None:
-        """The folder has the files that it had when it was last synced."""
+        """Revert the directory to the entries that it had at its last sync."""
         for file in filter(Path.is_file, list(self._folder.iterdir())):
             file.unlink()
         for name, kept in self._durable.items():
@@ -50,7 +54,7 @@ class Names:
 
 
 def tear(log: Path, seed: int) -> None:
-    """Leave behind a log of LevelDB what a power cut does of the next write: some of its pages, and zeros where the others belong."""
+    """Append a torn write to a LevelDB log: some of its pages, with zeros in place of the rest."""
     drawn, written = random.Random(seed), log.read_bytes()
     rows = drawn.randbytes(drawn.randrange(5_000, 60_000))
     write, kind = bytearray(), FIRST

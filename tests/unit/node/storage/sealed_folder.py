@@ -1,4 +1,4 @@
-"""Sealed folders for tests: three keys, and what a thief reads."""
+"""Helpers for encrypted data directories: three test keys, and access to the raw ciphertext."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def opened(folder: Path, *keys: KeyInMemory) -> SealedStore:
 
 
 def raw_rows(folder: Path) -> dict[bytes, bytes]:
-    """What a thief reads."""
+    """Return the rows as stored on disk, without decrypting them."""
     below = LevelStore(folder)
     try:
         return dict(below.scan(b""))

@@ -1,4 +1,6 @@
-"""A table that is mostly asked for what it lacks: memory answers "surely not", and never hides a row."""
+"""Tests for the Bloom filter that answers most lookups of absent keys from memory. It must never
+hide an existing row.
+"""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -24,13 +26,15 @@ def opened(folder: Path) -> LevelStore:
 
 
 def has(store: LevelStore, rows: Iterable[bytes]) -> bool:
-    """Nothing that is there is said to be lacking."""
+    """Return True if all `rows` are readable and none is reported as absent."""
     rows = set(rows)
     return not store.lacking(rows) and all(store.get(name) == b"row" for name in rows)
 
 
 def test_no_row_of_an_earlier_life_is_taken_for_absent(tmp_path: Path) -> None:
-    """More old names than one write reads: at every moment all rows are found."""
+    """There are more existing keys than one write loads into the filter. All rows must be found
+    throughout.
+    """
     old = names(0, 2 * bloom_filter.NAMES_PER_WRITE_MAX + 10)
     before = opened(tmp_path)
     before.write([old])
@@ -44,7 +48,7 @@ def test_no_row_of_an_earlier_life_is_taken_for_absent(tmp_path: Path) -> None:
 
 def test_a_row_is_found_from_its_write_on(tmp_path: Path) -> None:
     store = opened(tmp_path)
-    store.write([{b"first": b""}])  # nothing old is left to read
+    store.write([{b"first": b""}])  # finishes loading the existing keys
     for number in range(50):
         new = names(number, number + 1)
         store.stage(new)
@@ -78,20 +82,20 @@ def test_nothing_is_said_while_old_names_are_left(tmp_path: Path) -> None:
     before.write([old])
     before.close()
     store = opened(tmp_path)
-    # Hashes differ from process to process, and in one of 300 a stranger shares his bit with an old name.
+    # Hashes vary between processes. In about 1 of 300, an absent key collides with an existing one.
     bits = bytearray(bloom_filter.FILTER_BYTES)
     mark(old, bits)
     strangers = unmarked(names(10_000, 10_100), bits)
     assert len(strangers) > 90
     for writes in range(3):
-        # One write reads as many names as there are, the next one finds that it was all.
+        # The first write loads all existing keys, and the second detects that none are left.
         assert store.lacking(strangers) == (set() if writes < 2 else strangers)
         store.write([{}])
     store.close()
 
 
 def test_a_rotten_name_stops_the_node_and_is_never_taken_for_absent(tmp_path: Path) -> None:
-    """Without its name in the filter, a payment of yesterday could be ordered once more."""
+    """If a key were missing from the filter, an earlier payment could be ordered again."""
     before = LevelStore(tmp_path, write_buffer_bytes=64 * 1024)
     for begin in range(0, 4_000, 500):
         before.write([names(begin, begin + 500)])
@@ -119,7 +123,8 @@ def test_names_that_were_deleted_leave_the_filter_while_it_answers(
     assert names_of is not None
     gone, kept = names(100, 210), names(210, 300)
     for number, lost in enumerate([names(100, 199), names(199, 210), *[{}] * 6]):
-        # A row that comes with the last of the deletions lies below all that are read then.
+        # The row written with the last deletions sorts before all keys that are scanned at that
+        # point.
         new = names(number, number + 1)
         store.write([new | dict.fromkeys(lost)])
         kept |= new

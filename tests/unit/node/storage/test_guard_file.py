@@ -1,4 +1,6 @@
-"""The guard's file survives a write torn at any byte, and refuses to pretend when it cannot know."""
+"""Tests that the double-sign guard file survives a write torn at any byte, and fails to open if its
+state is unknown.
+"""
 
 import os
 from pathlib import Path
@@ -10,7 +12,7 @@ from tallystick.node.storage.guard_file import RECORD_BYTES_MAX, SLOT_BYTES, Gua
 
 
 def _made(path: Path, *records: bytes) -> bytes:
-    """A guard with these records written and synced one after the other; the bytes of its file."""
+    """Create a guard file, write and sync each record in turn, and return the file's bytes."""
     GuardFile.create(path)
     guard = GuardFile(path)
     for record in records:
@@ -74,7 +76,9 @@ def test_the_first_record_of_all_waits_for_no_sync(
 
 
 def test_records_that_wait_for_a_sync_never_touch_the_synced_one(tmp_path: Path) -> None:
-    """Not even when the process was killed between two of them: the next one syncs what it finds before it writes."""
+    """This holds even if the process is killed between two records, because the next process syncs
+    the file before it writes.
+    """
     path = tmp_path / "guard"
     _made(path, b"one", b"the synced one")
     killed = GuardFile(path)
@@ -83,7 +87,7 @@ def test_records_that_wait_for_a_sync_never_touch_the_synced_one(tmp_path: Path)
     killed.close()
     assert _read(path) == b"unsynced 2"
     data = bytearray(path.read_bytes())
-    data[SLOT_BYTES + 20] ^= 1  # a power failure tore it
+    data[SLOT_BYTES + 20] ^= 1  # simulate a torn write
     path.write_bytes(data)
     assert _read(path) == b"the synced one"
 

@@ -1,4 +1,6 @@
-"""An exception in the middle of a write, Ctrl-C above all, leaves nothing of that write on the disk, and a store that can go on."""
+"""Tests that an exception during a write, especially Ctrl-C, leaves none of that write on disk and
+keeps the store usable.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -13,7 +15,7 @@ from tests.unit.node.storage.sealed_folder import NEW, OLD, opened
 
 
 class Interrupted(dict[bytes, bytes | None]):
-    """Rows of which half are taken when somebody presses Ctrl-C."""
+    """A batch that simulates Ctrl-C after half of its rows have been read."""
 
     def items(self) -> Iterator[tuple[bytes, bytes | None]]:  # type: ignore[override]
         for number, pair in enumerate(super().items()):
@@ -23,7 +25,7 @@ class Interrupted(dict[bytes, bytes | None]):
 
 
 def interrupt_next(patch: pytest.MonkeyPatch) -> None:
-    """The next write is interrupted while LevelDB's batch is filled."""
+    """Interrupt the next write while its LevelDB batch is being filled."""
     honest: Callable[[page_files.RowFiles, Pairs], Pairs] = page_files.RowFiles.put
 
     def put(files: page_files.RowFiles, pairs: Pairs) -> Pairs:
@@ -61,7 +63,7 @@ def written(store: encrypted_store.SealedStore, writes: Sequence[Pairs]) -> None
 def test_a_sealed_store_goes_on_after_an_interrupted_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The accounts in memory are those on the disk, and their journal has no gap."""
+    """The accounts in memory must match those on disk, and their journal must have no gap."""
     store = opened(tmp_path)
     written(store, [accounts(0, b"old")])
     interrupt_next(monkeypatch)

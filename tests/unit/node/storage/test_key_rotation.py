@@ -1,4 +1,6 @@
-"""Going over to new keys: at once for the keyring, row by row for the rest, and a crash at every step loses nothing."""
+"""Tests for storage key rotation. The keyring changes immediately, rows are re-encrypted gradually,
+and a crash at any step loses nothing.
+"""
 
 import os
 import shutil
@@ -25,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[4]
 
 @pytest.fixture
 def filled(tmp_path: Path) -> tuple[Path, dict[bytes, bytes]]:
-    """A store of 1,500 rows under two data keys, closed."""
+    """Return a closed store with 1,500 rows encrypted under two data keys."""
     rows = {b"t" + os.urandom(52): os.urandom(44) for _ in range(ROWS)}
     folder = tmp_path / "data"
     for half in (0, 1):
@@ -63,17 +65,17 @@ def test_after_rekeying_the_old_key_opens_nothing_and_rows_follow_with_the_nodes
 
 
 class PowerCut(Exception):
-    """Of a test."""
+    """A simulated power failure."""
 
 
 @pytest.mark.parametrize("step", range(1, 30))
 def test_a_crash_at_any_step_of_rekeying_loses_nothing_and_the_next_life_goes_on(
     filled: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
-    """The steps: each draft of a keyring file, each renaming, each write of the database."""
+    """A step is a write of a temporary keyring file, a rename or a database write."""
     folder, rows = filled
     left = [step]
-    ours = threading.get_ident()  # other threads may write as well; their steps do not count
+    ours = threading.get_ident()  # count only this thread's writes
 
     def cut_before(call: Callable[..., object]) -> Callable[..., object]:
         def counted(*facts: object, **named: object) -> object:
@@ -123,7 +125,7 @@ def test_a_rekeying_that_arrives_during_a_write_passes_over_no_row(
 
     def write(below: LevelStore, batches: Sequence[Pairs]) -> None:
         writes[0] += 1
-        if writes[0] in (2, 5):  # on another thread, between what is sealed and what is written
+        if writes[0] in (2, 5):  # as another thread could, between encryption and the write
             store.rekey(OTHER)
         real(below, batches)
 
@@ -138,7 +140,9 @@ def test_a_rekeying_that_arrives_during_a_write_passes_over_no_row(
 
 
 def test_a_rekeying_during_a_write_loses_no_row(tmp_path: Path) -> None:
-    """It arrives when the write has begun its walk: what is sealed now retires, and is not passed over by the next walk."""
+    """The rotation arrives after a write has started its re-encryption pass. Rows encrypted now use
+    a retiring key, and the next pass must not skip them.
+    """
     store = opened(tmp_path / "data")
     store.write([{b"a%d" % number: b"old" for number in range(10)}])
     store.rekey(NEW)
@@ -227,7 +231,8 @@ def test_the_copy_of_an_old_folder_with_its_old_key_does_not_open_what_came_afte
         pass
     store.write([{b"a" + bytes(20): b"written after"}])
     store.close()
-    # The thief has the old key and every old data key; he lays the old keyring beside the new rows.
+    # An attacker with the old key and all old data keys copies the old keyring next to the new
+    # rows.
     for name in keyring.FILES:
         shutil.copy(tmp_path / "stolen before" / name, folder / name)
     thief = opened(folder, OLD)
@@ -278,7 +283,7 @@ def test_a_process_killed_while_it_changes_keys_over_and_over_has_every_row_it_a
             for _ in range(10 + 17 * life):
                 acknowledged = int(child.stdout.readline())
             child.send_signal(signal.SIGKILL)
-            for line in child.stdout:  # what it said before it died counts as well
+            for line in child.stdout:  # include acknowledgements printed just before the kill
                 if line.endswith("\n"):
                     acknowledged = int(line)
         store = opened(tmp_path / "data", OLD, NEW)

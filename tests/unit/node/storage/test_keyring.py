@@ -1,4 +1,6 @@
-"""Keys: where they come from and when they are refused; the ring, whose two files are never both at risk."""
+"""Tests for loading and rejecting key-encryption keys, and for the keyring, whose two files are
+never both at risk.
+"""
 
 import os
 import subprocess
@@ -74,7 +76,9 @@ def test_a_key_that_cannot_be_used_says_why_and_is_never_quoted(
 def test_a_key_file_on_a_file_system_without_modes_is_not_to_be_changed_by_chmod(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """proc(5)'s own example, and a USB stick as a desktop mounts it. There chmod says yes and does nothing."""
+    """The mounts are the example from proc(5) and a USB stick as a desktop mounts it, where chmod
+    succeeds but has no effect.
+    """
     device = tmp_path.stat().st_dev
     stick = f"{os.major(device)}:{os.minor(device)}"
     mounts = (
@@ -98,7 +102,7 @@ def test_a_key_of_another_size_is_our_own_mistake() -> None:
         KeyInMemory(bytes(16), "short")
 
 
-# -- the ring ----------------------------------------------------------------------------------------------------------
+# -- the keyring --
 
 
 def ring_with(folder: Path, keys: int) -> Keyring:
@@ -156,7 +160,7 @@ def test_both_files_with_any_one_byte_changed_are_refused_or_say_the_same(tmp_pa
             assert Keyring.open(tmp_path, [OLD]).data_keys == wanted
         except OperationalError:
             refused += 1
-    # What may pass is the last base64 digit, whose low bits nobody reads, and nothing else.
+    # Only a change to the unused low bits of the last base64 digit can go undetected.
     assert refused >= len(whole) - 2
 
 
@@ -187,7 +191,7 @@ def test_every_writing_has_a_ring_key_of_its_own_and_the_head_says_no_more_than_
 ) -> None:
     ring = ring_with(tmp_path, 1)
     first = (tmp_path / FILES[0]).read_bytes()
-    ring.forget_below(0)  # writes the same ring again
+    ring.forget_below(0)  # rewrites the unchanged keyring
     second = (tmp_path / FILES[0]).read_bytes()
     assert first.split(b'"wrapped":')[1] != second.split(b'"wrapped":')[1]
     head = head_of(tmp_path)
@@ -232,7 +236,7 @@ def test_a_folder_whose_keyring_cannot_be_written_or_read_says_so(
     assert is_sealed(tmp_path)
 
 
-# -- a token -----------------------------------------------------------------------------------------------------------
+# -- PKCS#11 tokens --
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
 
@@ -309,7 +313,7 @@ def test_a_key_in_a_token_opens_what_the_same_key_in_a_file_does(tmp_path: Path)
     environment = {**os.environ, "SOFTHSM2_CONF": str(tmp_path / "softhsm.conf")}
     make = "softhsm2-util --init-token --free --label bank --pin 1234 --so-pin 5678"
     subprocess.run(make.split(), env=environment, check=True, capture_output=True)
-    # A process of its own: the module stays loaded, and logged in, for the life of a process.
+    # Use a subprocess, because the module stays loaded and logged in until its process exits.
     command = [sys.executable, "-c", IN_A_TOKEN, str(MODULE), str(tmp_path)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.stdout == "good\n", done.stderr

@@ -1,4 +1,6 @@
-"""kill -9 between, before and inside batches: whatever was acknowledged is there afterwards, with its guard record."""
+"""Tests that every acknowledged write and its double-sign guard record survive kill -9 before,
+during and between batches.
+"""
 
 import os
 import signal
@@ -59,7 +61,7 @@ def test_nothing_acknowledged_is_lost_however_often_the_process_is_killed(tmp_pa
             for _ in range(20 + 37 * life):
                 acknowledged = int(child.stdout.readline())
             child.send_signal(signal.SIGKILL)
-            for line in child.stdout:  # what it said before it died counts as well
+            for line in child.stdout:  # include acknowledgements printed just before the kill
                 if line.endswith("\n"):
                     acknowledged = int(line)
 

@@ -1,4 +1,6 @@
-"""Large pages of the accounts lie in files beside the database: whatever ends a write, the rows are those of before it or after it."""
+"""Tests for large account pages, which are stored in files alongside the database. An interrupted
+write leaves either the old rows or the new ones.
+"""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -19,7 +21,9 @@ WRITES = st.dictionaries(st.sampled_from([PAGE + b"a", PAGE + b"b"]), st.sampled
 
 
 def test_a_large_page_is_a_row_like_any_other(tmp_path: Path) -> None:
-    """One after the other: large, shorter, small, large again; and a large row of another table."""
+    """Write a page that is large, shorter, small and large again, along with a large row of another
+    table.
+    """
     for more in (9, 0, -1, 1):
         page = b"%2d" % more + bytes(ROW_BYTES_MIN + more - 2)
         rows = {b"B1": bytes(ROW_BYTES_MIN), PAGE + b"1": page}
@@ -40,7 +44,9 @@ def test_a_large_page_is_a_row_like_any_other(tmp_path: Path) -> None:
 def test_a_write_that_never_ended_changes_nothing(
     writes: list[tuple[dict[bytes, str], bool]],
 ) -> None:
-    """With each write: whether its batch became durable after its files, or the process ended in between."""
+    """Each write has a flag that says whether its batch became durable after its files or the
+    process died in between.
+    """
     database: dict[bytes, bytes | None] = {}
     expected: dict[bytes, bytes | None] = {}
     with TemporaryDirectory() as folder:
@@ -60,7 +66,7 @@ def test_a_write_that_never_ended_changes_nothing(
 def test_a_damaged_file_is_not_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
-    monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 1)  # every write writes pages
+    monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 1)  # make every write flush pages
     monkeypatch.setattr(page_files, "ROW_BYTES_MIN", 40)
     accounts = [b"a" + bytes([page]) + bytes(19) for page in (0, 1)]
     store = opened(tmp_path)

@@ -1,4 +1,6 @@
-"""The compiled functions and their Python twins change parts in the same way, and refuse the same entries (PEP 399)."""
+"""Tests that the C and Python implementations of the paged table apply and reject the same entries
+(PEP 399).
+"""
 
 from hashlib import sha256
 
@@ -24,7 +26,7 @@ NAMES = st.builds(
     st.sampled_from([b"a", b"b", b"c"]),
 )
 ROWS = st.one_of(st.none(), st.binary(max_size=300), NAMES.map(lambda name: name + bytes(4)))
-"""The last of them look like entries."""
+"""Row values. The last variant resembles an encoded entry."""
 
 
 def joined(rows: list[tuple[bytes, bytes | None]]) -> bytes:
@@ -70,7 +72,7 @@ def test_a_cut_entry_is_refused(rows: list[tuple[bytes, bytes | None]], lost: in
 
 
 def test_many_rows_are_found_at_once() -> None:
-    """More than are asked for ahead, and some that are not there."""
+    """Look up more rows than are prefetched, including some that do not exist."""
     pages, names = empty(), [sha256(b"%d" % number).digest()[:20] for number in range(100)]
     paged_table.apply_entries(pages, joined([(name, name[:3]) for name in names[::2]]), ALL)
     keys = [b"a" + name for name in names]

@@ -1,4 +1,6 @@
-"""What is said to be durable has its name on the disk as well: the power fails right after, and the file is there (etcd 6368)."""
+"""Tests that durable writes also sync the directory entry, so that the file survives an immediate
+power failure (etcd 6368).
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -40,7 +42,7 @@ KEPT: dict[str, Callable[[Path], object]] = {
     "keystore.json": lambda folder: write_private(folder / "keystore.json", b"{}"),
     "payments.journal": lambda folder: Journal(folder / "payments.journal").note(()),
 }
-"""A file → who writes it, and says that it lasts."""
+"""Maps each file name to the function that writes it durably."""
 
 
 @pytest.mark.parametrize("name", KEPT)

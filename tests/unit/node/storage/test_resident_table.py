@@ -1,4 +1,6 @@
-"""The table that lies in memory: whatever is written and whenever it is opened again, it has the rows of a plain dictionary."""
+"""Tests that the memory-resident table behaves like a dict across any sequence of writes and
+restarts.
+"""
 
 import os
 from collections.abc import Iterator
@@ -29,11 +31,11 @@ NAMES = st.builds(
 WRITES = st.dictionaries(NAMES, st.one_of(st.binary(max_size=300), st.none()), max_size=12)
 ACCOUNT = b"a\x07\x00\x01" + b"a" * 17
 NEIGHBOUR = ACCOUNT[:-1] + b"b"
-"""In the same part."""
+"""An account in the same partition as `ACCOUNT`."""
 
 
 class Disk:
-    """What lies below, and the table above it as each life finds it."""
+    """A backing store, and a resident table on top of it that can be reopened."""
 
     def __init__(self, rows: dict[bytes, bytes] | None = None) -> None:
         self.store = MemoryStore(rows)
@@ -63,7 +65,9 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_any_history_gives_what_a_dictionary_holds(
     singly: dict[bytes, bytes], writes: list[tuple[dict[bytes, bytes | None], bool]], asked: bytes
 ) -> None:
-    """`singly`: a database of an earlier release. With each write: whether the process ends after it."""
+    """`singly` holds rows in an earlier release's format. Each write has a flag that says whether
+    the process restarts after it.
+    """
     model, disk = dict(singly), Disk(singly)
     for pairs, ends in writes:
         disk.write(pairs)
@@ -110,14 +114,16 @@ def test_the_journal_stays_short_however_short_the_lives_are(
 ) -> None:
     monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 150)
     disk = Disk()
-    for _ in range(700):  # a page is due in every second of them
+    for _ in range(700):  # a page is due on every second restart
         disk.write({ACCOUNT: bytes(76)})
         disk.table = disk.opened()
     assert 256 < disk.rows(JOURNAL) < 600
 
 
 def test_an_account_that_stands_in_anothers_row_is_not_there() -> None:
-    """Whoever opens an account chooses its keys, and can write a whole false entry into its row."""
+    """An account's creator chooses its keys, and can therefore embed a complete fake entry in its
+    row.
+    """
     forged = NEIGHBOUR[1:] + (5).to_bytes(4, "big") + b"false"
     disk = Disk()
     disk.write({ACCOUNT: forged})
@@ -157,7 +163,7 @@ def rows_of(count: int) -> dict[bytes, bytes]:
 
 
 def singly(folder: Path, rows: dict[bytes, bytes]) -> None:
-    """A sealed database as earlier releases wrote it."""
+    """Write an encrypted database in the format of earlier releases."""
     open_store(folder, [KEY]).close()
     store = SealedStore(LevelStore(folder), Keyring.open(folder, [KEY]), HEIGHT_TABLES)
     store.write([rows])
@@ -210,7 +216,9 @@ def test_what_is_staged_hides_the_row_in_memory(store: SealedStore) -> None:
 
 
 def test_a_damaged_account_hides_no_block(tmp_path: Path) -> None:
-    """The ledger opens, and whoever asks for accounts hears it: so it can be looked at, and made again from its blocks."""
+    """The ledger still opens and only account reads fail, so it can be inspected and rebuilt from
+    its blocks.
+    """
     store = open_store(tmp_path, [KEY])
     store.write([{ACCOUNT: b"worth 10.00", b"m/final": b"1"}])
     store.close()

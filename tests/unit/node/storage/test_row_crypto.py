@@ -1,4 +1,6 @@
-"""The compiled functions and their Python twins make the same bytes of all rows, and refuse the same ones (PEP 399)."""
+"""Tests that the C and Python implementations of row encryption produce the same bytes and reject
+the same input (PEP 399).
+"""
 
 import pytest
 from hypothesis import given
@@ -49,7 +51,7 @@ def test_a_name_of_every_length_in_every_place() -> None:
 def test_sealed_rows_byte_by_byte(
     pairs: list[tuple[bytes, bytes, bytes | None]], number: int, counter: int
 ) -> None:
-    """Of rows with the same opaque name the last one stays."""
+    """If rows share an obfuscated key, the last one wins."""
     hidden, names, values = ([pair[part] for pair in pairs] for part in range(3))
     facts = (hidden, names, values, KEY, number, counter, SALT)
     batch = row_crypto.sealed_rows(*facts)  # type: ignore[arg-type]  # mypy sees one type for all three lists
@@ -65,7 +67,7 @@ def test_a_large_row() -> None:
 @compiled
 @given(st.sets(NAMES), st.sets(NAMES), st.integers(0, 12))
 def test_bits_of_a_filter(marked: set[bytes], asked: set[bytes], power: int) -> None:
-    """Small filters, too, where names meet."""
+    """Include small filters, in which keys collide."""
     bits, twin = bytearray(1 << power), bytearray(1 << power)
     row_crypto.mark(marked, bits)
     PURE.mark(marked, twin)
@@ -87,7 +89,7 @@ def test_what_neither_of_them_takes(module: object) -> None:
         sealed_rows([b"t"], [b"t", b"u"], [b"", b""], KEY, 1, 1, SALT)
     last = 2**32 - 1
     assert len(sealed_rows([b"t"], [b"t"], [b""], KEY, last, last, SALT)) == 1
-    with pytest.raises(OverflowError):  # the counter never begins anew
+    with pytest.raises(OverflowError):  # the counter never wraps around
         sealed_rows([b"t", b"u"], [b"t", b"u"], [b"", b""], KEY, 1, last, SALT)
     with pytest.raises(OverflowError):
         sealed_rows([b"t"], [b"t"], [b""], KEY, 2**32, 1, SALT)

@@ -1,4 +1,6 @@
-"""Sealed rows: a stolen folder says nothing, a changed or moved row is refused by name, no nonce comes twice under one key."""
+"""Tests for encryption at rest: a stolen directory reveals no ledger data, a changed or moved row
+is rejected and identified, and no nonce repeats under one key.
+"""
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -24,14 +26,16 @@ from tallystick.node.storage.write_overlay import Pairs
 from tests.unit.node.core.lab import Lab
 from tests.unit.node.storage.sealed_folder import NEW, OLD, opened, raw_rows
 
-# -- what a thief finds ------------------------------------------------------------------------------------------------
+# -- confidentiality --
 
 WINDOW_BYTES = 8
 
 
 @pytest.fixture(scope="module")
 def ledger() -> tuple[Lab, dict[bytes, bytes]]:
-    """A ledger with payments, refusals, and a batch that waits; the lab that wrote it."""
+    """Return a test network and its ledger rows, which include settled and rejected payments and a
+    pending batch.
+    """
     lab = Lab()
     lab.settle()
     lab.submit(0, lab.issue(amount_minor=987_654_321_987))
@@ -45,7 +49,9 @@ def ledger() -> tuple[Lab, dict[bytes, bytes]]:
 
 
 def known_strings(rows: dict[bytes, bytes]) -> set[bytes]:
-    """Every run of eight telling bytes of every name and value: accounts, ids, keys, digests, amounts, signatures."""
+    """Return every distinctive 8-byte sequence in the keys and values: accounts, ids, public keys,
+    digests, amounts and signatures.
+    """
     found = set()
     for name, value in rows.items():
         texts = [value] if name[:1] in HEIGHT_TABLES else [name[1:], value]
@@ -58,7 +64,9 @@ def known_strings(rows: dict[bytes, bytes]) -> set[bytes]:
 
 
 def readable(folder: Path, known: set[bytes]) -> list[tuple[str, bytes]]:
-    """Which of these stand in which file of the folder, as they are, as hex in either case, or in a file's name."""
+    """Return (file, sequence) for each known sequence found in `folder` as raw bytes, as hex in
+    either case, or in a file name.
+    """
     found = []
     for path in sorted(folder.rglob("*")):
         if path.is_file():
@@ -95,14 +103,15 @@ def test_a_stolen_folder_says_nothing_of_a_ledger_and_the_node_reads_all_of_it(
     assert again.state.root == lab.core(0).ledger.state.root
     assert again.link == lab.core(0).ledger.link
     assert dict(store.scan(b"")) == rows
-    # As after a power cut: LevelDB's log is still there. And as after a stop: the log was turned into a table.
+    # Check both with LevelDB's log present, as after a power failure, and with the log flushed to a
+    # table, as after a clean stop.
     assert readable(tmp_path / "sealed", known) == []
     store.close()
     opened(tmp_path / "sealed").close()
     assert list((tmp_path / "sealed" / "ledger").glob("*.ldb"))
     assert readable(tmp_path / "sealed", known) == []
 
-    # The same search finds everything where nothing is sealed.
+    # As a control, the same search finds everything in an unencrypted store.
     plain = LevelStore(tmp_path / "plain")
     plain.write([rows])
     plain.close()
@@ -117,7 +126,7 @@ def test_what_a_thief_still_learns_is_the_tables_their_rows_and_sizes_and_the_he
     store.write([rows])
     store.close()
     seen = raw_rows(tmp_path / "data")
-    # All accounts that one write changes stand in one row.
+    # All accounts changed by one write are stored in a single row.
     changed = [len(name) - 1 + 4 + len(value) for name, value in rows.items() if name[:1] == b"a"]
     rows = {name: value for name, value in rows.items() if name[:1] != b"a"}
     rows[JOURNAL + (1).to_bytes(8, "big")] = bytes(sum(changed))
@@ -138,7 +147,7 @@ def test_two_networks_hide_the_same_name_differently(tmp_path: Path) -> None:
     assert raw_rows(tmp_path / "a").keys() != raw_rows(tmp_path / "b").keys()
 
 
-# -- what is refused ---------------------------------------------------------------------------------------------------
+# -- tampering --
 
 
 def overwrite(folder: Path, rows: Pairs) -> None:
@@ -237,7 +246,7 @@ def test_a_row_under_a_key_that_the_ring_does_not_hold_says_so(tmp_path: Path) -
 
 
 class Recorded:
-    """A database below that remembers the head of every row that was ever written."""
+    """A backing store that records the header of every row ever written."""
 
     def __init__(self) -> None:
         self.memory = MemoryStore()
@@ -270,7 +279,7 @@ class Recorded:
 
 _STEPS = st.lists(
     st.one_of(
-        st.integers(1, 9),  # rows of one batch
+        st.integers(1, 9),  # number of rows in a batch
         st.sampled_from(["restart", "rekey", "roll back"]),
     ),
     max_size=30,
@@ -295,7 +304,7 @@ def test_no_nonce_comes_twice_under_one_key_whatever_restarts_rollbacks_and_reke
         if step == "rekey":
             store.rekey(NEW if store.ring.key_encryption is OLD else OLD)
         elif isinstance(step, str):
-            if step == "roll back":  # an old keyring returns; rows under newer keys are lost to it
+            if step == "roll back":  # restore an old keyring, which cannot decrypt newer rows
                 rolled_back = True
                 for name, data in zip(keyring.FILES, backup, strict=True):
                     (folder / name).write_bytes(data)
@@ -313,7 +322,8 @@ def test_no_nonce_comes_twice_under_one_key_whatever_restarts_rollbacks_and_reke
     per_key: dict[bytes, list[int]] = {}
     for key, nonce in uses:
         per_key.setdefault(key, []).append(int.from_bytes(nonce[:4], "big"))
-    # By the counter alone, whatever the salt: 0, 1, 2, … under each key, and never more than its bound.
+    # The counters alone are unique, regardless of the salt. They run 0, 1, 2, … under each key and
+    # stay within the limit.
     assert all(counters == list(range(len(counters))) for counters in per_key.values())
     assert all(len(counters) <= rows_per_key for counters in per_key.values())
     if not rolled_back:
@@ -321,7 +331,7 @@ def test_no_nonce_comes_twice_under_one_key_whatever_restarts_rollbacks_and_reke
 
 
 def heads_of(folder: Path) -> list[bytes]:
-    """Data key and counter of each row."""
+    """Return the data key number and counter of each row."""
     return [row[:8] for row in raw_rows(folder).values()]
 
 
@@ -348,7 +358,7 @@ def test_a_copied_machine_draws_other_salts(tmp_path: Path) -> None:
     store = opened(tmp_path / "data")
     batch = {b"a1": b"1"}
     first = store._sealer.sealed(batch)
-    store._sealer._counter -= 1  # the copy, whose memory knows nothing of the other life
+    store._sealer._counter -= 1  # simulate a cloned machine that reuses the counter
     second = store._sealer.sealed(batch)
     heads = [row[:16] for each in (first, second) for row in each.values() if row is not None]
     assert heads[0][:8] == heads[1][:8]

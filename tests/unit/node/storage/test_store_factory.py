@@ -1,4 +1,6 @@
-"""A folder is never opened as what it is not; a plain database is sealed once, whatever moment the power fails at."""
+"""Tests that encrypted and plaintext directories are never confused, and that encrypting a database
+survives a power failure at any step.
+"""
 
 import os
 import re
@@ -104,7 +106,7 @@ def test_there_must_be_a_database_to_seal_and_nobody_may_have_it_open(plain: Pat
 
 
 class PowerCut(Exception):
-    """Of a test."""
+    """A simulated power failure."""
 
 
 def _fails(*_: object, **__: object) -> object:
@@ -115,7 +117,9 @@ def _fails(*_: object, **__: object) -> object:
 def test_a_crash_at_any_step_of_sealing_leaves_the_plain_database_or_ends_with_the_next_call(
     plain: Path, monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
-    """The steps: each write, renaming, replacing and removal of a tree; of a tree, only half is removed."""
+    """A step is a write, rename, replace or directory removal. An interrupted removal deletes half
+    of the tree.
+    """
     left = [step]
 
     def cut(call: Callable[..., object], half: bool = False) -> Callable[..., object]:
@@ -163,7 +167,9 @@ def test_a_crash_at_any_step_of_sealing_leaves_the_plain_database_or_ends_with_t
 
 
 def test_every_table_that_is_named_by_a_height_keeps_its_order() -> None:
-    """Whoever walks a table in order names it by `schema.at_height`; a sealed store must not hide such names."""
+    """Tables that are scanned in order use `schema.at_height` keys, so an encrypted store must not
+    obfuscate those keys.
+    """
     node = Path(str(store_factory.__file__)).parents[1]
     sources = [path.read_text("utf-8") for path in sorted(node.rglob("*.py"))]
     tables = {

@@ -1,4 +1,6 @@
-"""All stores keep one contract: reads see what was handed over, durable or not; a crash keeps only what was written."""
+"""Contract tests for all stores: reads see both staged and durable writes, and only durable writes
+survive a crash.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -148,7 +150,7 @@ def test_any_split_into_durable_and_staged_reads_like_a_plain_dictionary(
     for store in stores:
         expected = sorted(pair for pair in plain.items() if pair[0].startswith(prefix))
         found = list(store.scan(prefix))
-        # Sealed rows stand in no order that says anything; each is there once.
+        # An encrypted store returns each row once, in no meaningful order.
         assert (sorted(found) if isinstance(store, SealedStore) else found) == expected
         assert all(store.get(key) == plain.get(key) for batch in batches for key in batch)
         store.close()
@@ -190,7 +192,7 @@ def test_a_database_that_cannot_be_opened_says_which(tmp_path: Path) -> None:
 
 
 def test_a_flipped_bit_in_the_log_is_not_a_torn_tail(tmp_path: Path) -> None:
-    """Only what was never acknowledged may be missing: the end of the log, cut short."""
+    """Only an unacknowledged write at the end of the log may be missing."""
     store = LevelStore(tmp_path)
     for number in range(50):
         store.write([{b"%d" % number: bytes(400)}])
@@ -202,7 +204,9 @@ def test_a_flipped_bit_in_the_log_is_not_a_torn_tail(tmp_path: Path) -> None:
 
 
 def test_a_database_without_its_current_file_is_not_begun_anew(tmp_path: Path) -> None:
-    """LevelDB would make an empty one and delete the tables: a rename that the disk forgot would cost the ledger."""
+    """LevelDB would create an empty database and delete the tables, so one lost rename would
+    destroy the ledger.
+    """
     store = LevelStore(tmp_path, write_buffer_bytes=64 * 1024)
     for number in range(3):
         store.write([{b"%d %d" % (number, i): bytes(500) for i in range(100)}])

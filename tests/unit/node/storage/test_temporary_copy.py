@@ -1,4 +1,6 @@
-"""A data folder that may be read and not written: its ledger is read all the same, nothing changes there, and no traceback says why not."""
+"""Tests that a ledger in a read-only directory can be read without modifying it, and that failures
+produce an error message instead of a traceback.
+"""
 
 import os
 import stat
@@ -26,7 +28,9 @@ NOBODY = 65534
 
 @pytest.fixture
 def place() -> Iterator[Path]:
-    """Where every user may look: pytest's own folders are for one."""
+    """Yield a world-readable temporary directory. Pytest's own directories are private to one
+    user.
+    """
     with TemporaryDirectory() as name:
         Path(name).chmod(0o755)
         yield Path(name)
@@ -34,7 +38,9 @@ def place() -> Iterator[Path]:
 
 @contextmanager
 def read_only(folder: Path, files: int = 0o444, folders: int = 0o555) -> Iterator[None]:
-    """As a user who may read the folder, and no more. Root may do everything, so root becomes nobody meanwhile."""
+    """Run the block with read-only access to `folder`. Root ignores permissions, so it switches to
+    the user `nobody`.
+    """
     paths = [folder, *folder.rglob("*")]
     before = {path: stat.S_IMODE(path.stat().st_mode) for path in paths}
     for path in reversed(paths):
@@ -57,7 +63,7 @@ def contents(folder: Path) -> dict[Path, bytes]:
 def test_a_ledger_is_read_without_any_right_to_write_its_folder(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 1)  # every write writes pages
+    monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 1)  # make every write flush pages
     monkeypatch.setattr(page_files, "ROW_BYTES_MIN", 40)
     rows = ROWS | {schema.ACCOUNT + bytes([n]) + bytes(19): b"%d" % n for n in range(9)}
     for folder, keys in ((place / "sealed", [OLD]), (place / "plain", [])):
@@ -78,7 +84,9 @@ def test_a_ledger_is_read_without_any_right_to_write_its_folder(
 
 
 def test_a_page_of_the_accounts_is_not_written_through_the_copy(place: Path) -> None:
-    """It is a file beside the tables, and the only one that is ever written again."""
+    """Page files are stored alongside the LevelDB tables, and are the only files that are ever
+    rewritten.
+    """
     store = LevelStore(place)
     for row in (b"1", b"2", b"3"):
         store.write([{PAGE + b"a": row * ROW_BYTES_MIN}])

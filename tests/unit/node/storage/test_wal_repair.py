@@ -1,4 +1,6 @@
-"""After a power cut a database has every write that was acknowledged. Only the one that was under way may be missing, whatever of it came."""
+"""Tests that every acknowledged write survives a power failure. Only the write in progress may be
+lost, however much of it reached the disk.
+"""
 
 import random
 import shutil
@@ -17,13 +19,17 @@ WRITES = 30
 
 
 def rows_of(write: int, count: int = 4) -> dict[bytes, bytes | None]:
-    """Of sizes that let writes begin and end anywhere in a sector, and one in three cross a block."""
+    """Return rows of random sizes, so that writes start and end anywhere in a sector and about one
+    in three crosses a log block.
+    """
     drawn = random.Random(write)
     return {b"%03d %d" % (write, n): drawn.randbytes(drawn.randrange(4_000)) for n in range(count)}
 
 
 class Cut:
-    """A database, and its log as it was before and after its last write: a power cut leaves something in between."""
+    """A database and its log before and after the last write. A power failure leaves a state
+    between the two.
+    """
 
     def __init__(self, folder: Path, last: dict[bytes, bytes | None]) -> None:
         self.folder = folder
@@ -39,7 +45,7 @@ class Cut:
         self.whole = self.log.read_bytes()
 
     def opened(self, log: bytes) -> dict[bytes, bytes]:
-        """The rows of the database if its log is this one. What LevelDB changes is changed in a copy."""
+        """Open a copy of the database with `log` as its log file, and return its rows."""
         copy = self.folder.with_name("copy")
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(self.folder, copy)
@@ -52,7 +58,9 @@ class Cut:
 
 
 def lost(log: bytes, begin: int, pieces: Callable[[int], bool], piece_bytes: int) -> bytes:
-    """The log with zeros from `begin` on, in each piece of the disk that `pieces` names by its number from there on."""
+    """Return `log` with the disk units selected by `pieces` zeroed. Units are numbered from offset
+    `begin`.
+    """
     found = bytearray(log)
     at, number = begin, 0
     while at < len(log):
@@ -115,7 +123,7 @@ def test_whatever_write_a_power_cut_tears_it_alone_is_missing(tmp_path: Path) ->
 
 
 def test_zeros_in_what_was_acknowledged_are_damage(tmp_path: Path) -> None:
-    """LevelDB passes over a record whose head is zeros, and over all that stands behind it in its block."""
+    """LevelDB skips a record with a zeroed header, along with the rest of its log block."""
     cut = Cut(tmp_path / "data", rows_of(999))
     log = bytearray(cut.whole)
     for at in range(0, cut.begin - SECTOR_BYTES, 7 * SECTOR_BYTES):
@@ -127,7 +135,7 @@ def test_zeros_in_what_was_acknowledged_are_damage(tmp_path: Path) -> None:
 
 
 def heads(log: bytes) -> list[int]:
-    """Where each record of a whole log begins."""
+    """Return the offset of each record in an intact log."""
     found, at = [], 0
     while at + 7 <= len(log):
         if BLOCK_BYTES - at % BLOCK_BYTES < 7:
@@ -139,7 +147,9 @@ def heads(log: bytes) -> list[int]:
 
 
 def test_a_changed_length_hides_no_write_behind_it(tmp_path: Path) -> None:
-    """LevelDB takes a record that is longer than its file for one that was cut, and says nothing of those behind it."""
+    """LevelDB treats a record that extends past the end of the file as truncated, and silently
+    drops the records after it.
+    """
     cut = Cut(tmp_path / "data", rows_of(999, 1))
     log = bytearray(cut.whole)
     for at in heads(cut.whole)[:-1]:
@@ -176,7 +186,9 @@ def test_a_refused_database_is_left_as_it_is(tmp_path: Path) -> None:
 
 
 def test_a_log_that_was_only_begun_does_not_excuse_a_hole_in_the_one_before(tmp_path: Path) -> None:
-    """A start makes a new log, and the power fails again before the old one is a table. An empty new log proves nothing, a used one does."""
+    """A restart creates a new log, and power fails again before the old log is flushed. An empty
+    new log proves nothing about the old one, but a non-empty one does.
+    """
     cut = Cut(tmp_path / "data", rows_of(999))
     torn = lost(cut.whole, cut.begin, lambda n: n > 0, SECTOR_BYTES)
     newer = cut.log.with_name("000900.log")
@@ -188,7 +200,7 @@ def test_a_log_that_was_only_begun_does_not_excuse_a_hole_in_the_one_before(tmp_
 
 
 def test_a_newer_log_with_a_torn_first_write_does_not_excuse_a_hole_in_the_one_before(tmp_path):
-    """That write began, so the one before it had been acknowledged."""
+    """Because that write started, the previous write must have been acknowledged."""
     cut = Cut(tmp_path / "data", rows_of(999))
     hole = lost(cut.whole, cut.begin, lambda n: n == 1, SECTOR_BYTES)
     cut.log.with_name("000900.log").write_bytes(cut.whole[: cut.begin // WRITES // 2])
@@ -197,7 +209,9 @@ def test_a_newer_log_with_a_torn_first_write_does_not_excuse_a_hole_in_the_one_b
 
 
 def test_a_payers_bytes_that_look_like_a_later_write_keep_no_database_closed(tmp_path):
-    """A payment's id has room for a record with a true checksum, but its number is not the next one."""
+    """A payment id is long enough to hold a log record with a valid checksum, but that record's
+    sequence number is not the next one.
+    """
     body = bytes([1, 0, 0, 0, 0, 0, 0, 0])
     planted = pack("<IHB", masked_crc(b"\1" + body), len(body), 1) + body
     rows = {b"%d" % n: b"tx" * 100 + planted + b"tx" * 100 for n in range(40)}
@@ -210,7 +224,7 @@ def test_a_payers_bytes_that_look_like_a_later_write_keep_no_database_closed(tmp
 
 
 def edit(fields: bytes, log: bytes) -> bytes:
-    """A write of one record, as LevelDB appends it to a manifest."""
+    """Encode one record as LevelDB appends it to a manifest."""
     assert len(log) % BLOCK_BYTES + 7 + len(fields) < BLOCK_BYTES
     return pack("<IHB", masked_crc(b"\1" + fields), len(fields), 1) + fields
 
@@ -218,7 +232,9 @@ def edit(fields: bytes, log: bytes) -> bytes:
 def test_an_edit_of_the_tables_that_was_cut_is_left_out_as_long_as_its_log_is_there(
     tmp_path: Path,
 ) -> None:
-    """An edit says that rows of a log are in a table now. The log goes when the edit is durable, so without it the edit was."""
+    """A manifest edit records that a log was flushed to a table. The log is deleted only after the
+    edit is durable, so a missing log implies a durable edit.
+    """
     cut = Cut(tmp_path / "data", rows_of(999))
     [manifest] = cut.log.parent.glob("MANIFEST-*")
     tables = manifest.read_bytes()

@@ -1,4 +1,6 @@
-"""Issuers are asked for their keys: what is found counts, is kept, and outlives their silence."""
+"""Tests for OpenID Connect discovery. An identity provider's keys are fetched, cached and still
+used while the provider is unavailable.
+"""
 
 import asyncio
 import hashlib
@@ -26,13 +28,13 @@ NETWORK = "4711"
 
 @pytest.fixture
 async def issuer(tmp_path: Path) -> AsyncIterator[FakeIssuer]:
-    with without_pauses():  # its answer is waited for three seconds
+    with without_pauses():  # discovery requests time out after three seconds
         async with issuing(tmp_path) as running:
             yield running
 
 
 def credentials(folder: Path, *entries: str) -> Credentials:
-    """As a node has them whose list holds these."""
+    """Return the `Credentials` of a node whose issuers.toml contains `entries`."""
     if entries:
         (folder / "issuers.toml").write_text("\n".join(entries))
     return Credentials(
@@ -41,7 +43,7 @@ def credentials(folder: Path, *entries: str) -> Credentials:
 
 
 async def looked(found: Credentials) -> FoundKeys:
-    """The one issuer, after it was asked."""
+    """Refresh the only identity provider's keys and return them."""
     (known,) = found.issuers.values()
     known._looked_s = float("-inf")
     await known.look_again()
@@ -225,7 +227,9 @@ async def test_a_token_for_single_accounts_never_opens_the_whole_bank(
 async def test_issuers_that_write_scopes_and_audience_in_their_own_way_are_understood(
     issuer: FakeIssuer, tmp_path: Path
 ) -> None:
-    """Okta lists scopes in `scp`; Entra names an app's in `roles`, and a number of its own as `aud`."""
+    """Okta puts scopes in `scp`. Entra puts an application's scopes in `roles` and uses its own id
+    as `aud`.
+    """
     lines = ('audience = "5ad0-77"', 'scope_claims = ["scp", "roles"]')
     found = credentials(tmp_path, issuer.entry(*lines))
     await looked(found)
@@ -257,7 +261,8 @@ async def test_one_bank_s_issuer_cannot_sign_in_the_name_of_another(tmp_path: Pa
             await known.look_again()
         assert found.tokens is not None
         with pytest.raises(Refused, match="signature is invalid"):
-            found.tokens.principal(good(theirs, iss=ours.url))  # both call their key "first"
+            # both providers use the key id "first"
+            found.tokens.principal(good(theirs, iss=ours.url))
 
 
 async def test_a_missing_audience_is_named_with_what_to_do(

@@ -1,4 +1,6 @@
-"""The list of client certificates: each wrong line is named, and the key is what counts."""
+"""Tests for the client certificate list. Each invalid entry is reported, and clients are identified
+by their public key.
+"""
 
 from pathlib import Path
 

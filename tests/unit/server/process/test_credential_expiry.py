@@ -1,4 +1,4 @@
-"""What expires is told 90, 30 and 7 days before, once each, and no more after it was renewed."""
+"""Tests that expiry warnings are issued once each at 90, 30 and 7 days, and stop after renewal."""
 
 import base64
 import json
@@ -88,7 +88,8 @@ def test_a_certificate_says_when_it_ends(tmp_path: Path) -> None:
     make_identity("bank-a", tmp_path / "tls.key", tmp_path / "tls.crt")
     (found,) = expiry_of(CredentialKind.CERTIFICATE, "bank-a", tmp_path / "tls.crt")
     made_s = (tmp_path / "tls.crt").stat().st_mtime
-    assert 0 <= made_s + VALID_DAYS * DAY_S - found.at_s <= 2 * DAY_S  # it began a day before
+    # its validity starts one day earlier
+    assert 0 <= made_s + VALID_DAYS * DAY_S - found.at_s <= 2 * DAY_S
 
 
 def certificate(key: PrivateKey, ends_s: int) -> bytes:
@@ -99,7 +100,9 @@ def certificate(key: PrivateKey, ends_s: int) -> bytes:
 
 
 def test_a_peer_s_renewed_certificate_counts_wherever_it_stands_in_its_file() -> None:
-    """The manual has it added below the old one, so that both are taken while the peer changes over."""
+    """The manual says to append the new certificate after the old one, so that both are accepted
+    during the changeover.
+    """
     key, other = generate_private_key(SECP256R1()), generate_private_key(SECP256R1())
     old, new = certificate(key, NOW_S - 9), certificate(key, NOW_S + 9)
     pin = spki_hash(new).hex()

@@ -1,4 +1,4 @@
-"""A process's own memory moves into large pages, and stays what it was."""
+"""Tests that moving a process's memory to huge pages preserves its contents."""
 
 import platform
 import subprocess

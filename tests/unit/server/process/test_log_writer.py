@@ -1,4 +1,4 @@
-"""A log that cannot be written costs its lines and nothing else."""
+"""Tests that an unwritable log loses lines but has no other effect on the process."""
 
 import errno
 import json
@@ -13,7 +13,7 @@ from tallystick.server.process.log_writer import WAITING_BYTES_MAX, LogOutput
 
 
 class Disk:
-    """Takes as many bytes as it has room for, then says that it is full."""
+    """A fake disk that accepts `room` bytes and then reports that it is full."""
 
     def __init__(self, room: int) -> None:
         self.room = room
@@ -84,7 +84,8 @@ def test_a_reader_that_sleeps_holds_nobody_up_and_what_waits_for_it_is_bounded()
         output.write(line)
     assert not output.finish(0)
     lost = output.dropped
-    # What the thread has taken to write counts no more: one line, or a whole piece.
+    # Lines that the writer thread has already dequeued, from one line to a whole chunk, do not
+    # count toward the limit.
     assert lines // 2 - 64 <= lost <= lines // 2
     awake.set()
     assert output.finish(60)
@@ -94,7 +95,7 @@ def test_a_reader_that_sleeps_holds_nobody_up_and_what_waits_for_it_is_bounded()
 
 @pytest.mark.parametrize("reads", [True, False], ids=["the reader sleeps", "the reader has gone"])
 def test_the_exit_code_is_the_nodes_own_whatever_becomes_of_its_output(reads: bool) -> None:
-    """Python itself would end with 120, or wait for ever."""
+    """By default, Python would exit with code 120 or block forever."""
     story = (
         "import os, sys\n"
         "from tallystick.server.process.log_writer import LogOutput, detach_output\n"

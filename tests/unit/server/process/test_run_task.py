@@ -1,4 +1,4 @@
-"""`Supervisor.run_task` runs a service's main task and shuts it down on a signal."""
+"""Tests that `Supervisor.run_task` runs a service's main task and shuts it down on a signal."""
 
 import asyncio
 import signal

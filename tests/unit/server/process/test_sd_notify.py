@@ -1,4 +1,4 @@
-"""The service manager hears when a node is ready, if it asked."""
+"""Tests that a node notifies the service manager when it is ready, if `NOTIFY_SOCKET` is set."""
 
 import socket
 from pathlib import Path
@@ -18,7 +18,7 @@ def test_a_manager_that_listens_hears_it(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_a_socket_without_a_file_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind("")  # the kernel chooses a name
+        manager.bind("")  # the kernel assigns an abstract socket name
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + manager.getsockname()[1:].decode())
         notify_service_manager("STOPPING=1")
         assert manager.recv(100) == b"STOPPING=1"

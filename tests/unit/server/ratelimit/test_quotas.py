@@ -1,4 +1,6 @@
-"""The moving window of one principal does not disturb another's, and everything is bounded."""
+"""Tests that each principal has an independent sliding-window rate limit, and that the limiter's
+state is bounded.
+"""
 
 from contextlib import ExitStack
 
@@ -25,7 +27,7 @@ def test_the_window_moves_with_time_and_does_not_jump() -> None:
     limiter, item = MovingWindowRateLimiter(WindowStore(clock)), RateLimitItemPerSecond(3)
     clock.now = 1_000.9
     assert [limiter.hit(item, "a") for _ in range(4)] == [True, True, True, False]
-    clock.now = 1_001.1  # a new calendar second, the same window
+    clock.now = 1_001.1  # a new clock second, but the same window
     assert not limiter.hit(item, "a")
     clock.now = 1_001.9
     assert limiter.hit(item, "a")
@@ -101,7 +103,7 @@ def test_what_the_participants_quota_refuses_takes_nothing_of_the_principals() -
     clock.now += 0.9
     with pytest.raises(Refused, match="participant"):
         quotas.take_transactions("b", bank, 51)
-    clock.now += 0.2  # what `a` took is forgotten, what `b` was refused would not be
+    clock.now += 0.2  # the usage of `a` has expired; a charge for the refusal of `b` would not have
     quotas.take_transactions("b", bank, 100)
 
 

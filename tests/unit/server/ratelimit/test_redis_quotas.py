@@ -1,4 +1,6 @@
-"""Several gateways admit together what one of them would, and ask for it seldom."""
+"""Tests that gateways which share a Redis counter together admit as much as a single gateway, with
+few Redis requests.
+"""
 
 import socketserver
 from dataclasses import dataclass
@@ -25,7 +27,7 @@ class Seconds:
 
 
 class Together(Counter):
-    """What Redis does, for windows that do not end."""
+    """An in-memory replacement for the Redis counter, with windows that never expire."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
@@ -43,7 +45,9 @@ class Together(Counter):
 
 
 def admitted(gateways: list[Quotas], attempts: int, principal: str = "alder") -> int:
-    """How many of so many requests pass, sent to the gateways in turn."""
+    """Send `attempts` requests to the gateways in round-robin order and return how many are
+    admitted.
+    """
     count = 0
     for quotas, _ in zip(cycle(gateways), range(attempts), strict=False):
         try:
@@ -77,12 +81,12 @@ def test_a_slice_that_nobody_spends_is_void_and_a_spent_quota_is_asked_for_again
     leases = Leases(counter, clock)
     assert all(
         leases.take("a", 100, 1, 1) for _ in range(4)
-    )  # slices of 1, 2 and 4, of which 3 are left
+    )  # leases of 1, 2 and 4, with 3 units left
     clock.now += LEASE_S
     assert leases.take("a", 100, 1, 1)
     assert counter.counts["a"] == 7 + 2
     counter.counts["a"] = 100
-    assert leases.take("a", 100, 1, 1)  # the last one of its slice
+    assert leases.take("a", 100, 1, 1)  # the last unit of its lease
     assert not leases.take("a", 100, 1, 1)
     counter.counts["a"], asked = 0, counter.asked
     assert not leases.take("a", 100, 1, 1)
@@ -96,11 +100,11 @@ def test_gateways_that_are_remembered_are_bounded() -> None:
     leases = Leases(counter, clock, keys_max=2)
     for key in "aabcaa":
         leases.take(key, 100, 1, 1)
-    assert counter.counts["a"] == 3 + 3  # its slice was dropped with it
+    assert counter.counts["a"] == 3 + 3  # its lease was evicted with it
 
 
 class Refusing(socketserver.StreamRequestHandler):
-    """A Redis that is full: it answers PING, and refuses whatever writes."""
+    """A fake Redis that is out of memory. It answers PING and refuses all writes."""
 
     def handle(self) -> None:
         while head := self.rfile.readline():
@@ -125,11 +129,11 @@ def test_a_redis_that_answers_and_refuses_writes_counts_for_nobody(
         Thread(target=server.serve_forever, daemon=True).start()
         port = server.server_address[1]
         counter = RedisCounter(redis_address(f"redis://127.0.0.1:{port}/0", Path()), "1")
-        for _ in range(3):  # the third attempt begins after the first has been judged
+        for _ in range(3):  # the third attempt starts only after the first has been evaluated
             assert server.tried.acquire(timeout=60)  # type: ignore[attr-defined]
             assert not counter.is_there
             assert counter.take("alder", 100, 1, 1) is None
-        counter._away.clear()  # or its thread would go on calling a port that a later test may get
+        counter._away.clear()  # stop its thread from retrying a port that a later test may use
         server.shutdown()
 
 
@@ -169,7 +173,7 @@ def test_limits_of_routes_are_read_as_people_write_them() -> None:
 
 @dataclass(frozen=True)
 class Written:
-    """The settings as a file has them."""
+    """The rate limit settings as they appear in a configuration file."""
 
     route_requests_per_s: str
     bank_requests_per_s: int = 0
