@@ -1,4 +1,6 @@
-"""What the tests of the wallet share: a clock without pauses, a desk, and a process that hears Ctrl-C."""
+"""Shared fixtures for wallet tests: a clock that ignores machine pauses, a CLI desk, and SIGINT
+handling.
+"""
 
 import signal
 from collections.abc import Iterator
@@ -12,12 +14,16 @@ from tests.pauses import without_pauses
 from tests.unit.wallet.desk import Desk
 
 WITH_SERVERS = {"desk", "world", "stage"}
-"""Fixtures that run fake nodes or books in this process. Tests with `async` start their own, too."""
+"""Fixtures that run fake nodes or a books service in this process. Async tests also start
+servers.
+"""
 
 
 @pytest.fixture(autouse=True)
 def pauses_do_not_count(request: pytest.FixtureRequest) -> Iterator[None]:
-    """A wallet that waits a fifth of a second for an answer would take a pause of the machine for a silent node."""
+    """Ignore machine pauses, which a wallet with a 0.2 s timeout would mistake for an unresponsive
+    node.
+    """
     asks = iscoroutinefunction(request.function) or not WITH_SERVERS.isdisjoint(
         request.fixturenames
     )
@@ -34,7 +40,9 @@ def desk(tmp_path: Path) -> Iterator[Desk]:
 
 @pytest.fixture
 def ctrl_c_is_heard() -> Iterator[None]:
-    """A shell starts its background jobs with SIGINT ignored, and the tests may be one. A terminal never does."""
+    """Restore the default SIGINT handler. The tests may run as a background job, which ignores
+    SIGINT.
+    """
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)

@@ -1,4 +1,6 @@
-"""A clerk's desk for tests of the wallet's commands: a network folder, a fake node behind real TLS, and a terminal."""
+"""Test environment for the wallet CLI: a network directory, a fake node with real TLS, and a
+terminal.
+"""
 
 import asyncio
 import json
@@ -25,18 +27,22 @@ for limit in ("connect_s", "answer_s"):
     object.__setattr__(PATIENCE, limit, 120.0)
 run_module("tallystick", run_name="__main__", alter_sys=True)
 """
-"""For `python -c`: the command, but a pause of the machine does not make it take its only node, or the books, for silent."""
+"""Script for `python -c` that runs the CLI with long timeouts, so that a machine pause does not
+make the node or the books service look unresponsive.
+"""
 
 
 def command() -> typer.Typer:
-    """The wallet's part of `tallystick`, as one command line."""
+    """Return a Typer app with only the wallet commands of `tallystick`."""
     app = typer.Typer()
     mount(app)
     return app
 
 
 class Desk:
-    """A network folder as `tallystick network init` makes it, one fake node, and a terminal."""
+    """A network directory as `tallystick network init` creates it, one fake node, and a
+    terminal.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

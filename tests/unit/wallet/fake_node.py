@@ -1,6 +1,6 @@
-"""A node's API behind real TLS, with scripted manners, over a ledger whose certificates are genuine.
+"""A fake node API with real TLS and scripted behaviour, backed by a ledger with valid certificates.
 
-The ledger is honest evidence: blocks signed by the small network's vote keys. What a fake node does with it is not.
+The ledger's blocks are signed with the test network's vote keys. A fake node may misreport them.
 """
 
 import asyncio
@@ -71,13 +71,13 @@ RECORD = msgspec.msgpack.encode((1, 2, 0, 1, 1, (bytes([2]) * 33,), (("USD", 12_
 
 @dataclass
 class Ledger:
-    """Certified blocks of one or more transactions."""
+    """A fake ledger of certified blocks, each with one or more transactions."""
 
     network: SmallNetwork
     height: int = 0
     time_ms: int = NOW_MS
     receipts: dict[bytes, Receipt] = field(default_factory=dict)
-    """By body id."""
+    """Receipts by body id."""
 
     def order(
         self,
@@ -86,7 +86,9 @@ class Ledger:
         signers: int = 3,
         **said: Any,
     ) -> None:
-        """One block with these transactions, all settled or all rejected for `reason`, or whatever the outcomes are to say."""
+        """Add a block with these transactions. All settle, are rejected for `reason`, or get the
+        given outcome fields.
+        """
         self.height += 1
         ids = [body_id(raw) for raw in raws]
         outcomes = [
@@ -102,7 +104,7 @@ class Ledger:
     def block(
         self, tx_root: bytes, receipts_root: bytes, state_root: bytes, signers: int = 3
     ) -> BlockProof:
-        """A block at the present height, signed by the first `signers` members."""
+        """Return a block at the current height, signed by the first `signers` validators."""
         chain = self.network.terms.chain
         header = Header(
             1, chain, 0, 0, self.height, bytes([1]) * 32, bytes([2]) * 32, self.time_ms, 0, tx_root
@@ -153,7 +155,9 @@ class Ledger:
         ]
 
     def account(self, account: bytes) -> dict[str, Any]:
-        """An answer to GET account, at a new height whose state holds this one record."""
+        """Return a response to GET account, at a new height whose state contains only this
+        record.
+        """
         self.height += 1
         key, blind = b"account/" + account, bytes([7]) * 32
         key_hash = hashlib.sha256(key).digest()
@@ -173,7 +177,9 @@ class Ledger:
     def absence(
         self, account: bytes, id_: bytes, digest: bytes, until_ms: int
     ) -> AbsenceProof | bytes | None:
-        """As a node answers at the present time: the proof, the body id of the one that was ordered, None while it is open."""
+        """Return the non-inclusion proof, the body id if the transaction was ordered, or None while
+        its window is open.
+        """
         width = self.network.genesis.parameters.window_ms
         start_ms, oldest_ms = window_start(until_ms, width), window_start(self.time_ms, width)
         if start_ms >= oldest_ms:
@@ -232,38 +238,44 @@ class Ledger:
 
 
 Manner = Callable[["FakeNode", list[bytes]], Any]
-"""(node, raws) → the results of a JSON submission, or a `web.Response` or a `RejectReason`."""
+"""A fake node's behaviour. Maps (node, raws) to JSON submission results, a `web.Response` or a
+`RejectReason`.
+"""
 
 
 @dataclass
 class FakeNode:
-    """One API. `manner` decides what POST answers; it may be changed while the node runs."""
+    """A fake node API. `manner` determines the response to POST and can be changed while the node
+    runs.
+    """
 
     name: str
     ledger: Ledger
     manner: Manner
     member: int | None
     asked: list[bytes] = field(default_factory=list)
-    """Every raw transaction handed in, repeats included."""
+    """Every raw transaction submitted, including duplicates."""
     tokens: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
     genesis_hash: bytes | None = None
     conceals: bool = False
-    """It says that it has no absence, whatever it has."""
+    """If true, the node denies having any non-inclusion proof."""
     pruned: bool = False
-    """It knows what was ordered, and has no transaction of it any more."""
+    """If true, the node knows what was ordered but no longer has the transactions."""
     pruned_at: int | None = None
-    """The block that it names then."""
+    """The block height that the node reports for a pruned transaction."""
     lags: bool = False
-    """It knows of nothing."""
+    """If true, the node is behind and knows no transactions."""
     denies: bool = False
-    """It shows this token no receipts."""
+    """If true, the node denies the caller's token access to receipts."""
     says: dict[str, Any] = field(default_factory=dict)
-    """What its status says otherwise."""
+    """Overrides for fields of the status response."""
     looked_up: int = 0
-    """Times that it was asked for a receipt."""
+    """The number of receipt requests received."""
     root_keys: tuple[bytes, ...] | None = None
-    """What it names as any bank's keys, of which one must sign. None: its release has no such route."""
+    """The root keys reported for every bank, with a threshold of one. None simulates a release
+    without this route.
+    """
     url: str = ""
     key_hash: bytes = b""
     _runner: web.AppRunner | None = None
@@ -409,7 +421,7 @@ def problem(reason: RejectReason, status: int | None = None, **facts: object) ->
 
 
 def settling(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
-    """An honest node: orders what is new, answers what it knows."""
+    """Behave like an honest node: order new transactions and return the known results."""
     new = [raw for raw in raws if body_id(raw) not in node.ledger.receipts]
     if new:
         node.ledger.order(new)
@@ -420,7 +432,7 @@ def settling(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
 
 
 def queueing(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
-    """It orders what is new, and there is no money for it yet."""
+    """Order new transactions as queued for insufficient funds."""
     new = [raw for raw in raws if body_id(raw) not in node.ledger.receipts]
     if new:
         node.ledger.order(new, RejectReason.INSUFFICIENT_FUNDS, status=Status.QUEUED, final=False)
@@ -436,7 +448,9 @@ def rejecting(reason: RejectReason) -> Manner:
 
 
 def refusing(reason: RejectReason) -> Manner:
-    """Each transaction for itself when there are several, the whole request when there is one."""
+    """Return a behaviour that refuses each transaction of a batch, or the whole request if it has
+    only one or the reason is retryable.
+    """
 
     def manner(node: FakeNode, raws: list[bytes]) -> Any:
         if len(raws) == 1 or reason.retryable:
@@ -479,7 +493,9 @@ def accepted(node: FakeNode, raws: list[bytes], holders: int = 2) -> list[dict[s
 
 
 def tls_files(folder: Path, name: str) -> tuple[Path, Path, bytes]:
-    """A self-signed certificate that expired long ago: identity is the key, dates do not matter."""
+    """Create a long-expired self-signed certificate. Nodes are identified by key, so dates do not
+    matter.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     begin = datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC)

@@ -1,4 +1,6 @@
-"""A small network for the wallet's tests: two banks, one central bank, four members with real keys."""
+"""A small network for wallet tests: two banks, a central bank, and four validators with real
+keys.
+"""
 
 from dataclasses import dataclass
 
@@ -30,13 +32,13 @@ class SmallNetwork:
     digester: Digester
     vote_keys: tuple[Ed25519PrivateKey, ...]
     signers: tuple[LocalSigner, ...]
-    """Central bank, bank A, bank B."""
+    """The signers of the central bank, bank A and bank B."""
     accounts: tuple[AccountId, ...]
-    """Their root accounts."""
+    """The root accounts, in the same order as `signers`."""
 
 
 def small_network(members: int = 4, parameters: Parameters = PARAMETERS) -> SmallNetwork:
-    """Keys follow from small numbers: every run makes the same network."""
+    """Return a test network with fixed keys, so that it is identical in every run."""
     vote_keys = tuple(
         Ed25519PrivateKey.from_private_bytes(bytes([100 + index]) * 32) for index in range(members)
     )

@@ -1,4 +1,6 @@
-"""Whatever happens to a command after it has sent something, its exit code is the payment's outcome, or says that it is not known."""
+"""After a command has sent a payment, its exit code always reports the outcome or that it is
+unknown.
+"""
 
 import json
 import os
@@ -27,7 +29,9 @@ BEGUN_WITH = """
 import signal
 signal.signal(signal.SIGINT, signal.{ctrl_c})
 """
-"""What Ctrl-C does is inherited: background jobs of a script begin with it ignored."""
+"""Sets the SIGINT disposition, which is inherited. A script's background jobs start with SIGINT
+ignored.
+"""
 
 
 @pytest.fixture
@@ -37,7 +41,7 @@ def desk(desk: Desk) -> Desk:
 
 
 def signed_by_all(desk: Desk) -> Path:
-    """An approval that can be sent, as a file."""
+    """Write a fully signed approval file and return its path."""
     network = desk.network
     payment = tx_builder.transfer(
         network.terms, account=network.accounts[1], creditor=network.accounts[2], amount="4.00", asset="USD",
@@ -51,7 +55,9 @@ def signed_by_all(desk: Desk) -> Path:
 
 
 def shell(desk: Desk, line: str) -> tuple[int, str]:
-    """The exit code of `tallystick` in a line of bash, and what stood on standard error."""
+    """Run a bash command line and return the exit code of `tallystick` and the standard error
+    output.
+    """
     env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
     words = ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"]
     done = subprocess.run(words, env=env, capture_output=True, text=True, check=False)
@@ -224,7 +230,7 @@ def test_a_command_that_timeout_or_kill_ends_says_what_it_has_sent(
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
 def test_ctrl_c_after_the_outcome_was_shown_changes_no_exit_code(desk):
-    """Somebody who types it again and again, until the process has gone."""
+    """The user presses Ctrl-C repeatedly until the process exits."""
     env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
     words = [sys.executable, "-c", PATIENT, "pay", desk.creditor, "4.00", "USD"]
     with subprocess.Popen(words, env=env, stdout=subprocess.PIPE, text=True) as command:

@@ -1,4 +1,4 @@
-"""The wallet reads an account's record as the ledger writes it."""
+"""The wallet decodes account records in the format that the ledger writes."""
 
 import pytest
 

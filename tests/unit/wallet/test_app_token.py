@@ -1,4 +1,6 @@
-"""An app's own token: asked for, renewed before it ends, and what is said when there is none."""
+"""An app's access token: requesting it, renewing it before expiry, and errors when it is
+unavailable.
+"""
 
 from base64 import b64decode
 from collections.abc import AsyncIterator
@@ -15,7 +17,7 @@ from tests.issuing import FakeIssuer, issuing
 
 
 class Hours:
-    """A clock that a test moves."""
+    """A clock that the test advances manually."""
 
     now_s = 1_000.0
 
@@ -49,7 +51,9 @@ async def test_a_token_is_renewed_before_it_ends(issuer: FakeIssuer) -> None:
 
 
 async def test_an_app_names_itself_in_one_way_only(issuer: FakeIssuer) -> None:
-    """RFC 6749, 2.3.1. Okta refuses a client_id in the form beside the header."""
+    """RFC 6749, section 2.3.1. Okta refuses a `client_id` in the form if the header also has
+    one.
+    """
     await token_of(issuer, Hours()).current()
     assert issuer.forms == [{"grant_type": "client_credentials"}]
     assert b64decode(issuer.authorizations[0].removeprefix("Basic ")) == b"payments:s3cret%26more"
@@ -70,7 +74,7 @@ async def test_an_issuer_that_takes_no_header_gets_the_secret_in_the_form(
 async def test_an_app_asks_for_the_scope_that_its_file_names(
     issuer: FakeIssuer, tmp_path: Path
 ) -> None:
-    """Entra gives an app no token without one."""
+    """Entra issues no token to an app unless the request includes a scope."""
     (tmp_path / "app.secret").write_text("s3cret")
     (tmp_path / "app.toml").write_text(
         f'issuer = "{issuer.url}"\nclient = "payments"\nsecret = "app.secret"\n'

@@ -1,4 +1,4 @@
-"""Four eyes: a file goes round, each approver adds a signature, and no file is believed."""
+"""Multi-party approval: each approver adds a signature to a file, and every file is verified."""
 
 import msgspec
 import pytest
@@ -42,7 +42,7 @@ def test_two_of_three_complete_it_sorted_by_key() -> None:
 
 
 class CloudKey:
-    """Signs as cloud key services do: every second signature comes in its high form. This one gives no other."""
+    """A signer that always returns high-S signatures, as cloud key services do half of the time."""
 
     def __init__(self, inner: LocalSigner) -> None:
         self.inner, self.key = inner, inner.key

@@ -1,4 +1,6 @@
-"""Just after a raise, a node that is a block behind is asked again; one whose release lacks the level is not."""
+"""Right after a protocol upgrade, a lagging node is queried again, but one whose release lacks the
+level is not.
+"""
 
 from types import SimpleNamespace
 
@@ -12,7 +14,9 @@ from tests.unit.wallet.test_levels import status
 
 
 class Nodes:
-    """Members by what each says when it is asked the first, second, … time: the level of its ledger. The last one stays."""
+    """Fake validators, each with the protocol levels that it reports on successive queries. The
+    last level repeats.
+    """
 
     def __init__(self, *stories, knows=(3, 3, 3, 3)):
         self.stories, self.knows, self.asked = stories, knows, [0] * len(stories)

@@ -1,4 +1,6 @@
-"""A wallet that reaches its nodes through one address: it accepts their keys and no other, and knows who said what."""
+"""Behind a load balancer, the wallet accepts only the nodes' keys and knows which node sent each
+response.
+"""
 
 import asyncio
 import json
@@ -21,12 +23,12 @@ from tests.unit.wallet.fake_node import Manner, refusing, settling, silent
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import HASTE, World, decode_unsigned, world
 
-__all__ = ["world"]  # the fixture
+__all__ = ["world"]  # pytest fixture
 
 
 @asynccontextmanager
 async def balancer(ports: Iterator[int]) -> AsyncIterator[int]:
-    """Passes each connection on to the next of `ports`, as bytes. Gives its own port."""
+    """Run a TCP proxy that forwards each connection to the next of `ports`, and yield its port."""
 
     async def passed_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         behind, before = await asyncio.open_connection("127.0.0.1", next(ports))
@@ -49,8 +51,11 @@ async def balancer(ports: Iterator[int]) -> AsyncIterator[int]:
 async def balanced(
     world: World, *manners: Manner, first: tuple[int, ...] = (), strangers: int = 0
 ) -> AsyncIterator[Wallet]:
-    """A wallet that knows one address with these nodes behind it. `first`: whom the first connections reach; later ones go round.
-    `strangers`: so many of the nodes, from the last on, are not in its network file."""
+    """Yield a wallet that reaches these nodes through a single load balancer address.
+
+    `first` selects the nodes for the first connections; later ones are round-robin. The last
+    `strangers` nodes are left out of the wallet's network file.
+    """
     direct = await world.start(*manners)
     ports = [urlsplit(entry.url).port or 0 for entry in direct.network.endpoints]
     behind = direct.network.endpoints[: len(manners) - strangers]
@@ -143,7 +148,9 @@ FILE = {
 
 
 def written(folder: Path, balancers: object) -> NetworkFile:
-    """The file of a network with one node and no books, with this under `balancers`."""
+    """Write and load a network file with one node, no books service, and the given `balancers`
+    value.
+    """
     (folder / "genesis.json").write_bytes(genesis_to_json(small_network().genesis))
     node = {"name": "bank-a", "url": "https://127.0.0.1:7601", "tls_key_hash": "ab" * 32}
     document = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}

@@ -1,4 +1,4 @@
-"""An intent becomes a transaction, or is refused before anything is signed."""
+"""A payment intent either becomes a transaction or is refused before anything is signed."""
 
 from decimal import Decimal
 from typing import Any
@@ -182,7 +182,7 @@ def test_a_reference_in_any_script_is_one_id_however_it_was_typed(written: str, 
 
 
 def test_ids_of_references_never_change() -> None:
-    """Whoever pays again under the same reference must get the same id."""
+    """A retry with the same reference must get the same id."""
     assert (
         tx_builder.parse_id("INV-2025/118").hex()
         == "3eea870eec5d9be617d2b22f947d56c61f7eb2c200b77efb97d107a509a3f717"
@@ -212,7 +212,7 @@ def test_a_mistyped_id_does_not_become_a_reference(text: str) -> None:
 
 
 def test_two_people_cannot_be_asked_for_where_only_the_bank_itself_decides() -> None:
-    """Payments above the amount would wait for the second one until they lapse."""
+    """Payments above the threshold would wait for a second reviewer until they expire."""
     fields: dict[str, Any] = {"account": PAYER, "present": None, "id": ID, "now_ms": NOW_MS}
     fields["two_above"] = {"USD": "5000.00"}
     for deciders in ([], [PAYER]):

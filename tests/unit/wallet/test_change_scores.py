@@ -1,4 +1,4 @@
-"""What a change file says about fraud scores, and what its signers read."""
+"""Fraud score settings in a change file, and the summary shown to its signers."""
 
 import pytest
 

@@ -1,4 +1,6 @@
-"""What an officer writes in a file becomes one change, said in words first, that settles on the ledger."""
+"""An officer's change file is first described in words, then settles as one change on the
+ledger.
+"""
 
 from dataclasses import replace
 from pathlib import Path
@@ -37,7 +39,7 @@ in_24_hours = "1,250.00"
 
 
 class TownWallet(Wallet):
-    """A wallet of the governor that reads the records of a ledger in memory, and sends into its next block."""
+    """A governor's wallet that reads from an in-memory ledger and submits to its next block."""
 
     def __init__(self, level: int = 2) -> None:
         self.play = Play(level)
@@ -66,7 +68,7 @@ class TownWallet(Wallet):
         return ProvenRecord("tallystick/record", 1, key, value, ZERO, StateProof(b"", ()), block)
 
     def settle(self, *planned: PlannedChange) -> list[int]:
-        """Sign and execute changes in one block; 0 for each that settled."""
+        """Sign and execute changes in one block. The result has 0 for each change that settled."""
         return self.play.block(*(self.sign(each.transaction).raw for each in planned))
 
 
@@ -76,7 +78,7 @@ def town() -> TownWallet:
 
 
 def as_mapping(text: str) -> Wish:
-    """The file's tables as an app would write them."""
+    """Return the file's tables as the mapping that an app would pass."""
     tables: dict[str, list[dict[str, Any]]] = {}
     for entry in read_entries(text.encode()):
         tables.setdefault(entry.table, []).append(dict(entry.values))
@@ -98,7 +100,9 @@ async def test_a_file_says_what_it_does_and_then_does_it(town: TownWallet, tmp_p
 
 
 async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: TownWallet) -> None:
-    """No payment could come near it, so one of the two was misspelt: 1,000 for 1,000,000."""
+    """No payment could reach that limit, so one of the two is a typo, such as 1,000 for
+    1,000,000.
+    """
     limit = {"asset": "EUR", "tier": "1", "one_payment": "750,000.00", "in_24_hours": "1,000.00"}
     with pytest.raises(NotSent, match="per-payment limit of 750,000"):
         await town.plan_change({"limit": [limit]})
@@ -127,7 +131,9 @@ async def test_who_signs_reads_what_holds_now_beside_what_is_only_planned(
 async def test_where_the_network_allows_little_time_a_change_asks_for_less(
     town: TownWallet,
 ) -> None:
-    """Its newest block may be some seconds old, and nodes of 0.2.0 judge a change by that."""
+    """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
+    time.
+    """
     town.terms = replace(town.terms, max_validity_ms=60_000)
     plan = await town.plan_change(as_mapping(FILE))
     assert plan.transaction.valid_until_ms == town.play.time_ms + 30_000
@@ -136,7 +142,7 @@ async def test_where_the_network_allows_little_time_a_change_asks_for_less(
 
 
 async def test_the_same_wish_is_the_same_intent_after_it_has_settled(town: TownWallet) -> None:
-    """So a command that is run again under one id gets the first outcome."""
+    """A command that is rerun with the same id therefore gets the first outcome."""
     id_ = PaymentId(b"\x07" * 32)
     first = await town.plan_change(as_mapping(FILE), id=id_)
     town.settle(first)

@@ -1,4 +1,6 @@
-"""`tallystick checkpoint verify`: a checkpoint that verifies says of which height and link; one that does not says neither."""
+"""`tallystick checkpoint verify` prints the height and block hash only if the checkpoint is
+valid.
+"""
 
 import json
 from pathlib import Path
@@ -67,7 +69,9 @@ def test_a_note_says_its_height_and_has_no_link_to_say(folder: Path) -> None:
 
 
 def test_a_note_of_a_later_epoch_needs_the_document_that_leads_to_its_members(folder: Path) -> None:
-    """Two founders and a spare signed it: of genesis's members that is no quorum."""
+    """Two founding validators and a spare signed the note, which is not a quorum of the genesis
+    validator set.
+    """
     network = Network()
     document = document_from_bytes(PUBLISHED["file_epoch_1"].encode())
     members = MemberSet.of(document.epochs[-1].members, "pbft")

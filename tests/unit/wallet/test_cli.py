@@ -1,4 +1,4 @@
-"""The wallet's commands, as people and scripts use them, against fake nodes behind real TLS."""
+"""Tests the wallet CLI, interactively and from scripts, against fake nodes with real TLS."""
 
 import csv
 import json
@@ -173,7 +173,7 @@ def test_a_run_that_broke_off_is_resumed_with_the_same_bytes(desk: Desk) -> None
     assert broken.exit_code == 3, broken.output
     assert {row["outcome"] for row in json.loads(broken.stdout)["results"]} == {"unknown"}
     journal = path.with_name("payments.csv.journal")
-    journal.write_bytes(journal.read_bytes() + b'{"raw":"ab')  # torn in the middle of a line
+    journal.write_bytes(journal.read_bytes() + b'{"raw":"ab')  # torn mid-line
     desk.node.manner = settling
     asked = set(desk.node.asked)
     done = desk.run("pay", "--file", str(path))
@@ -219,7 +219,7 @@ def test_receipts_are_shown_kept_and_verified_offline(desk: Desk) -> None:
     assert done.exit_code == 0, done.output
     assert "VERIFIED, assurance BFT: settled" in done.stdout
     assert "certificate" in done.stdout
-    # Which payment it is, or a genuine receipt of another one would do.
+    # The output must identify the payment. Otherwise any valid receipt would pass.
     assert re.search(rf"(?m)^amount +4\.00 USD\ncreditor +{desk.creditor}\n", done.stdout)
     document = json.loads(
         desk.run("receipt", "verify", str(out), "--genesis", genesis, "--json").stdout
@@ -229,13 +229,13 @@ def test_receipts_are_shown_kept_and_verified_offline(desk: Desk) -> None:
 
 
 def test_a_payment_that_no_node_knows_may_still_be_ordered(desk: Desk) -> None:
-    """The exit code must not be that of a refusal: a script would pay again under another id."""
+    """The exit code must differ from a refusal's, or a script would pay again with a new id."""
     done = desk.run("receipt", "show", desk.network.accounts[1].hex(), "INV-1")
     assert (done.exit_code, "only with the same id" in done.stderr) == (3, True)
 
 
 def test_an_absence_is_fetched_kept_and_verified_offline(desk: Desk) -> None:
-    """A payment that no node ordered, from the bytes that were signed for it."""
+    """The proof for a payment that no node ordered is requested using its signed bytes."""
     from tallystick.network.wire.ids import PaymentId
     from tallystick.network.wire.transactions import Transfer
     from tallystick.network.wire.transactions.codec import encode
@@ -258,11 +258,12 @@ def test_an_absence_is_fetched_kept_and_verified_offline(desk: Desk) -> None:
     done = desk.run(*asked, "--transaction", str(signed), "--out", str(out))
     assert done.exit_code == 0, done.output
     assert "never ordered, and never can be" in done.output
-    assert desk.run(*asked, "-x", str(signed), "--out", str(out)).exit_code == 2  # it exists
+    assert desk.run(*asked, "-x", str(signed), "--out", str(out)).exit_code == 2  # file exists
     nothing = desk.run(*asked[:4], "00" * 32, "-x", str(signed))
     assert (nothing.exit_code, "no transaction with this digest" in nothing.output) == (2, True)
     assert desk.run(*asked[:4], "zz", "-x", str(signed)).exit_code == 2
-    assert desk.run(*asked[:4], "-x", str(signed)).exit_code == 0  # the file has one of this id
+    # only one transaction has this id
+    assert desk.run(*asked[:4], "-x", str(signed)).exit_code == 0
     later = encode(replace(lost, valid_until_ms=lost.valid_until_ms + 1)).hex()
     signed.write_text(signed.read_text() + later + "\n")
     several = desk.run(*asked[:4], "-x", str(signed))
@@ -300,7 +301,9 @@ def test_a_receipt_of_a_payment_that_waits_has_an_exit_code_of_its_own(desk: Des
 
 
 def test_what_was_signed_is_kept_before_it_is_sent(desk: Desk) -> None:
-    """Nobody answers, so the outcome is unknown; what would prove the loss is on the disk."""
+    """No node responds, so the outcome is unknown. The bytes needed to prove non-inclusion are on
+    disk.
+    """
     desk.node.manner = silent
     kept = desk.folder / "kept"
     words = ("pay", desk.creditor, "4.00", "USD", "--keep", str(kept), "--timeout", "0.2", "--json")
@@ -399,7 +402,7 @@ def test_status_of_all_nodes(desk: Desk) -> None:
 
 
 def test_a_network_that_stands_still_is_no_success(desk: Desk) -> None:
-    """A script that asks every minute must notice."""
+    """A monitoring script that polls every minute must detect the stall."""
     desk.node.says = {"ready": False}
     done = desk.run("status")
     assert done.exit_code == 1
@@ -437,7 +440,7 @@ def test_status_fits_a_terminal_of_80_columns_and_says_what_is_wrong_below(
 def test_a_silent_token_issuer_does_not_make_nodes_look_dead(desk: Desk, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("s3cret")
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and does not listen
+        nobody.bind(("127.0.0.1", 0))  # bound, but not listening
         address = f"https://127.0.0.1:{nobody.getsockname()[1]}"
         app = tmp_path / "app.toml"
         app.write_text(f'issuer = "{address}"\nclient = "app"\nsecret = "secret"\n')
@@ -474,7 +477,9 @@ def test_an_account_gets_other_keys(desk: Desk) -> None:
 
 
 def test_whoever_has_other_keys_than_those_of_genesis_names_his_account(desk: Desk) -> None:
-    """Else a bank that replaced its root key could issue no more, and never come back under its spare id."""
+    """Otherwise a bank that replaced its root key could no longer issue or activate its spare
+    id.
+    """
     account, other = desk.network.accounts[1].hex(), desk.folder / "other.json"
     keystore.save(other, LocalSigner.generate().to_keystore("pässwörd", fast=True))
     key = ("--keystore", str(other), "--password-file", str(desk.folder / "wallets" / "bank-a.password"))  # fmt: skip

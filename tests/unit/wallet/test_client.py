@@ -1,4 +1,6 @@
-"""The wallet among nodes that are silent, full, wrong or lying: nothing is paid twice, nothing unproven is believed."""
+"""With unresponsive, overloaded or malicious nodes, the wallet never pays twice or trusts an
+unproven result.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -57,7 +59,7 @@ HASTE = Patience(
 
 
 class World:
-    """Four fake nodes over one ledger, and a wallet of bank A."""
+    """Four fake nodes that share one ledger, and a wallet for bank A."""
 
     def __init__(self, network: SmallNetwork, folder: Path) -> None:
         self.network = network
@@ -68,7 +70,9 @@ class World:
         self.now_ms = NOW_MS
 
     async def start(self, *manners: Manner, patience: Patience = HASTE) -> Wallet:
-        """Nodes with these manners, members first to last, whose keys the genesis document knows."""
+        """Start one fake validator per behaviour, in genesis order, and return a wallet connected
+        to them.
+        """
         entries = []
         for index, manner in enumerate(manners):
             node = FakeNode(f"node-{index}", self.ledger, manner, index)
@@ -82,7 +86,8 @@ class World:
             patience=patience,
             now_ms=lambda: self.now_ms,
         )
-        # The fake members' TLS keys are made here, so they are told to the checker rather than to genesis.
+        # The fake validators' TLS keys are generated here and are not in genesis, so pin them in
+        # the checker.
         wallet.checker._member_pins = {entry.pin for entry in entries}
         self.wallets.append(wallet)
         return wallet
@@ -143,7 +148,9 @@ OPEN = pytest.mark.parametrize("status", [500, 503], ids=["INTERNAL", "UNAVAILAB
 
 
 def open_outcome(status: int) -> Manner:
-    """The node has ordered it and cannot say so: it stops, or fails."""
+    """Return a behaviour that orders the transactions and then responds with an HTTP 500 or 503
+    error.
+    """
 
     def manner(node: FakeNode, raws: list[bytes]) -> Any:
         node.ledger.order(raws)
@@ -205,7 +212,7 @@ async def test_a_single_member_that_refuses_falsely_does_not_stop_a_payment(worl
 
 
 def wrong_receipt(node: FakeNode, raws: list[bytes]) -> Any:
-    """The genuine receipt of another payment."""
+    """Return a valid receipt for a different payment."""
     other = approvals.signed_by(
         msgspec.structs.replace(decode(raws[0]), amount_minor=1, witnesses=()), _digest(node, 1, raws[0]), node.ledger.network.signers[1]
     )  # fmt: skip
@@ -223,7 +230,9 @@ def _digest(node: FakeNode, amount_minor: int, raw: bytes) -> Any:
 
 
 def strangers_copy(node: FakeNode, raws: list[bytes]) -> Any:
-    """Our digest, re-signed by a key that is not the account's, and duly rejected by the ledger."""
+    """Return the ledger's rejection of a copy that has our digest but is signed by an unauthorized
+    key.
+    """
     bare = msgspec.structs.replace(decode(raws[0]), witnesses=())
     stranger = node.ledger.network.signers[2]
     from tallystick.network.wire.transactions.codec import encode
@@ -241,7 +250,7 @@ def too_few_signatures(node: FakeNode, raws: list[bytes]) -> Any:
 
 
 def turned_outcome(node: FakeNode, raws: list[bytes]) -> Any:
-    """A settled receipt in which one word was changed."""
+    """Return a settled receipt whose outcome was changed to rejected."""
     document: Any = settling(node, raws)[0]["receipt"]
     document["outcome"]["status"] = "REJECTED"
     document["outcome"]["reason"] = "INSUFFICIENT_FUNDS"
@@ -304,7 +313,7 @@ def decode_unsigned(wallet: Wallet, world: World, number: int = 0) -> Any:
 
 
 def one_id_once(node: FakeNode, raws: list[bytes]) -> Any:
-    """Like the ledger: a second digest under a taken id is rejected."""
+    """Reject a second digest under a used id, as the real ledger does."""
     for raw in raws:
         if body_id(raw) not in node.ledger.receipts:
             taken = any(each.outcome.id == decode(raw).id for each in node.ledger.receipts.values())
@@ -364,7 +373,7 @@ async def test_no_node_at_all_means_that_nothing_was_handed_over(world: World) -
 async def test_who_was_refused_and_gets_no_new_token_does_not_hear_that_nothing_left(
     world: World,
 ) -> None:
-    """The node has the signed bytes, and could hand them in later."""
+    """The node has the signed bytes and could still submit them later."""
 
     class OnlyOne(AppToken):
         async def current(self) -> str:
@@ -435,7 +444,7 @@ async def test_a_first_try_that_is_late_by_the_ledgers_time_is_expired(world: Wo
     late = refusing(RejectReason.PAST_DEADLINE)
     wallet = await world.start(late, late)
     signed = wallet.sign(decode_unsigned(wallet, world))
-    world.ledger.time_ms = signed.valid_until_ms + 1  # this machine's clock is slow
+    world.ledger.time_ms = signed.valid_until_ms + 1  # the local clock is slow
     outcome = await wallet.send(signed)
     assert isinstance(outcome, Expired)
     assert outcome.evidence is not None
@@ -458,7 +467,7 @@ async def test_a_member_that_says_late_and_hands_the_payment_in_has_it_paid_once
         if len(node.asked) > 1 and not node.ledger.receipts:
             node.ledger.order(
                 kept[:1]
-            )  # by the liar's hand: the ledger's time is behind the clocks
+            )  # ordered by the malicious node; ledger time lags the clocks
         return refusing(RejectReason.PAST_DEADLINE)(node, raws)
 
     wallet = await world.start(liar, honest, honest)
@@ -481,7 +490,7 @@ async def test_a_refusal_of_many_names_each_by_its_own_id(
     world: World, reason: RejectReason
 ) -> None:
     def whole(node: FakeNode, raws: list[bytes]) -> RejectReason:
-        return reason  # one answer for the request
+        return reason  # one response for the whole request
 
     wallet = await world.start(whole, whole)
     signed = [wallet.sign(decode_unsigned(wallet, world, number)) for number in (1, 2, 3)]
@@ -491,7 +500,9 @@ async def test_a_refusal_of_many_names_each_by_its_own_id(
 
 
 async def test_what_nodes_may_have_forgotten_is_never_said_to_be_unpaid(world: World) -> None:
-    """Handed in again days later: its block has left them, and its id is free."""
+    """The payment is resubmitted days later, when the nodes have pruned its block and its id is
+    free again.
+    """
     gone = refusing(RejectReason.BELOW_SNAPSHOT)
     wallet = await world.start(gone, gone, gone)
     signed = wallet.sign(decode_unsigned(wallet, world))
@@ -526,7 +537,9 @@ async def test_balances_are_proven(world: World) -> None:
 
 
 async def test_a_balance_is_not_older_than_the_payment_before_it(world: World) -> None:
-    """The first node is behind. Only if all are is an older proof taken: the newest of them."""
+    """The first node is behind. An older proof is accepted only if all nodes are, and then the
+    newest is used.
+    """
     wallet = await world.start(settling, settling, settling)
     world.ledger.height = 10
     paid = await wallet.pay(world.creditor, "4.00", "USD")
@@ -550,7 +563,9 @@ async def test_resolve_by_account_and_id(world: World) -> None:
 
 
 async def test_a_node_that_has_archived_it_is_not_the_last_word(world: World) -> None:
-    """Another node's receipt is taken; where none has it, nobody is told that it was never ordered."""
+    """The wallet uses another node's receipt. If no node has one, it does not report the payment as
+    never ordered.
+    """
     wallet = await world.start(settling, settling, settling, settling)
     outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-8")
     for node in world.nodes[:3]:
@@ -654,7 +669,7 @@ async def test_a_bulk_receipt_with_a_turned_outcome_is_not_believed(world: World
 
 
 def test_the_blocking_wallet_has_every_call_of_the_other_with_its_arguments() -> None:
-    inside = {"first_outcome", "forget_connections"}  # of `pay`, `resolve` and a fork
+    inside = {"first_outcome", "forget_connections"}  # used by `pay`, `resolve` and forks
     for name in (each for each in vars(Wallet) if not each.startswith("_") and each not in inside):
         ours, theirs = (getattr(kind, name, None) for kind in (BlockingWallet, Wallet))
         if not callable(theirs):
@@ -664,13 +679,17 @@ def test_the_blocking_wallet_has_every_call_of_the_other_with_its_arguments() ->
 
 
 def full_as_in_0_1_0(node: FakeNode, raws: list[bytes]) -> Any:
-    """Nodes of that release say more than they know."""
+    """Respond like an overloaded 0.1.0 node, which claims that nothing was accepted without knowing
+    it.
+    """
     detail = "The quota has been exceeded. Nothing was accepted."
     return web.json_response({"code": "QUOTA_SPENT", "detail": detail}, status=429)
 
 
 async def test_what_has_settled_is_never_said_to_be_untaken(world: World) -> None:
-    """Full nodes speak of the last request only; the same bytes may stand in a block."""
+    """An overloaded node's refusal covers only the latest request. The same bytes may already be in
+    a block.
+    """
     wallet = await world.start(settling, settling)
     signed = wallet.sign(decode_unsigned(wallet, world))
     assert isinstance(await wallet.send(signed), Settled)
@@ -772,7 +791,9 @@ async def test_resolve_takes_what_the_error_carries(world: World) -> None:
 async def test_a_request_that_a_quota_never_takes_is_sent_in_smaller_ones(
     world: World, words_only: bool
 ) -> None:
-    """By the problem's own field, or by the sentence of a node that has none."""
+    """The wallet detects this from a field of the problem document, or from the message if the
+    field is missing.
+    """
     sizes: list[int] = []
 
     def quota(node: FakeNode, raws: list[bytes]) -> Any:
@@ -821,7 +842,7 @@ async def test_a_slow_node_costs_one_payment_and_not_the_next_ones(world: World)
 
 
 async def test_where_the_ledgers_time_is_ahead_a_payment_is_signed_by_it(world: World) -> None:
-    """After members' clocks were ahead, block time stands still until clocks have reached it."""
+    """If the validators' clocks were ahead, block time stays constant until the clocks catch up."""
 
     def late(node: FakeNode, raws: list[bytes]) -> Any:
         if decode(raws[0]).valid_until_ms < node.ledger.time_ms:

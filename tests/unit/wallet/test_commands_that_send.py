@@ -1,4 +1,4 @@
-"""Commands share groups of options, and send under the id that they were given."""
+"""Commands that send transactions share option groups and use the id that they are given."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""What people and devices are shown of a decision about a payment that waits."""
+"""What reviewers and signing devices are shown for a decision on a held payment."""
 
 from tallystick.network.wire.eip712 import Domain, typed_data
 from tallystick.network.wire.transactions import parties_of
@@ -19,5 +19,5 @@ def test_whoever_signs_a_decision_sees_who_is_paid_how_much() -> None:
 
 
 def test_the_payee_is_no_party_of_the_decision() -> None:
-    """He would learn from its receipt that somebody looks at the payment."""
+    """The decision's receipt would reveal to the payee that the payment is under review."""
     assert set(parties_of(decide())) == {decide().account}

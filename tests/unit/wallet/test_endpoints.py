@@ -1,4 +1,4 @@
-"""Which node is asked first, what an answer may cost, and files that say where nodes are."""
+"""Tests node selection, limits on responses, and the files that list node endpoints."""
 
 import asyncio
 import json
@@ -160,7 +160,7 @@ def test_a_client_certificate_that_cannot_be_read_says_which(tmp_path: Path) -> 
 def measured(
     nodes: Endpoints, clock: Clock, index: int, seconds: float, work: str = "final"
 ) -> None:
-    """One call to a node that took so long."""
+    """Record one request to a node that took `seconds`."""
     began_s = nodes.asked(nodes.all[index], work)
     clock.now_s += seconds
     nodes.took(nodes.all[index], work, began_s)

@@ -1,4 +1,6 @@
-"""`tallystick evidence verify`: the genesis file is enough for any epoch, and what proves nothing says why."""
+"""`tallystick evidence verify` needs only the genesis file for any epoch, and explains why evidence
+is invalid.
+"""
 
 import json
 from pathlib import Path
@@ -14,7 +16,9 @@ TEXTS = {
     0: BLOCK["block"]["evidence"]["commits_file"],
     1: BLOCK["block"]["evidence_epoch_1_file"],
 }
-"""Member 0 of epoch 0, and the spare 101 of epoch 1, which has the name and the place of member 1."""
+"""Evidence against validator 0 in epoch 0, and against spare 101 in epoch 1, which took over the
+name and position of validator 1.
+"""
 
 
 @pytest.fixture
@@ -91,7 +95,9 @@ def test_a_changed_file_proves_nothing_and_says_why(
 
 
 def test_every_changed_character_of_the_members_chain_proves_nothing(folder: Path) -> None:
-    """One in 97, so that a test takes a second; all bytes at random are tried where the file is read."""
+    """Changes every 97th character to keep the test fast. The file parser's tests change random
+    bytes.
+    """
     text = TEXTS[1]
     assert text == (folder / "evidence-1.json").read_text()
     for at in range(text.index('"epochs"'), len(text), 97):

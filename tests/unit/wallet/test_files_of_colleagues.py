@@ -1,4 +1,6 @@
-"""A list that was begun on another computer, whose journal stayed there: the network tells what is paid, and what was rejected."""
+"""Resuming a payment file on another computer, without its journal: the network reports what was
+paid or rejected.
+"""
 
 from pathlib import Path
 from typing import Any
@@ -18,14 +20,14 @@ from tests.unit.wallet.test_pay_file_cli import days_later, pay, results, save_a
 
 
 def go_to_another_computer(desk: Desk) -> None:
-    """It has the network's files and the list, and nothing that was written while paying."""
+    """Simulate another computer by deleting the files that were written while paying."""
     for pattern in ("*.journal", "*.results.csv", "payment-journals.txt"):
         for each in desk.folder.glob(pattern):
             each.unlink()
 
 
 def paid_minor(desk: Desk) -> int:
-    """What all payments together have moved."""
+    """Return the total amount of all settled payments, in minor units."""
     receipts = desk.ledger.receipts.values()
     return sum(
         decode(each.transaction).amount_minor for each in receipts if not each.outcome.reason
@@ -33,7 +35,7 @@ def paid_minor(desk: Desk) -> int:
 
 
 def test_a_list_that_a_colleague_has_begun_is_finished_and_nothing_paid_twice(desk: Desk) -> None:
-    """The node of this test would pay every new transaction, also under a used id."""
+    """The fake node would settle every new transaction, even under a used id."""
     path = desk.file(f"0001,{desk.creditor},4.00,USD", f"0002,{desk.creditor},5.00,USD")
     pay(desk, path)
     go_to_another_computer(desk)
@@ -49,7 +51,9 @@ def test_a_list_that_a_colleague_has_begun_is_finished_and_nothing_paid_twice(de
 def test_a_copy_that_was_found_paid_while_another_run_paid_it_stays_paid(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both runs begin at once, so the second one sees no journal of the first, and hears from the network what is paid."""
+    """Both runs start together, so the second does not see the first's journal and learns from the
+    network what was paid.
+    """
     path = desk.file(f"0001,{desk.creditor},4.00,USD")
     pay(desk, path)
     journal, hidden = path.with_name(f"{path.name}.journal"), desk.folder / "written later"
@@ -90,7 +94,7 @@ def test_of_a_long_list_some_lines_tell_that_all_ids_were_changed(
 def test_days_later_what_is_paid_is_left_out_or_paid_once_more_as_a_person_says(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The ledger takes the id again by then, and the file may be the next month's."""
+    """By then the ledger accepts the id again, and the file may be next month's."""
     path = desk.file(f"1,{desk.creditor},4.00,USD")
     pay(desk, path)
     go_to_another_computer(desk)
@@ -118,7 +122,7 @@ def test_a_dry_run_without_a_node_says_what_it_cannot_know(desk: Desk) -> None:
 
 
 def poor(node: FakeNode, raws: list[bytes]) -> Any:
-    """Amounts of 100.00 and more are not covered; an id is taken once."""
+    """Reject amounts of 100.00 or more for insufficient funds, and accept each id only once."""
     for raw in raws:
         known = any(raw == each.transaction for each in node.ledger.receipts.values())
         if not known and decode(raw).amount_minor >= 10_000:  # type: ignore[union-attr]
@@ -142,7 +146,7 @@ def test_only_what_was_rejected_is_paid_again_and_once_on_all_computers(desk: De
     )
     first = ("0001", "settled", True)
     assert again(desk, path) == [first, ("0002/again-1", "rejected", False)]
-    desk.node.manner = one_id_once  # somebody brought money
+    desk.node.manner = one_id_once  # the account has been funded
     assert again(desk, path) == [first, ("0002/again-2", "settled", False)]
     for _ in range(2):
         assert again(desk, path) == [first, ("0002/again-2", "settled", True)]
@@ -201,7 +205,9 @@ def test_a_new_id_follows_from_the_old_one_however_that_is_written() -> None:
 def test_what_a_colleague_paid_before_his_computer_broke_down_gets_its_reference_in_the_books(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The books hear of references after a list is paid, so his computer told them nothing."""
+    """References are uploaded after a file is paid, so the colleague's computer never sent them to
+    the books service.
+    """
     told: set[str] = set()
 
     async def note(wallet: object, named: list[tuple[bytes, bytes, str]]) -> None:

@@ -1,4 +1,6 @@
-"""An app sees what came in and what went out, and waits for its money, at a real server of the books."""
+"""An app lists its payment history and waits for incoming payments, against a real books
+service.
+"""
 
 import asyncio
 import csv
@@ -172,7 +174,7 @@ async def test_after_an_interruption_nothing_is_missing(stage, alice):
         each for each in await alice.history(limit=99, newest_first=False) if each.moved > 0
     ]
     seen, place = [], "0-0"
-    while len(seen) < len(incoming):  # each time from the place that the app has kept
+    while len(seen) < len(incoming):  # resume from the saved cursor each time
         async with asyncio.timeout(120):
             payments = alice.incoming(after=place)
             payment = await anext(payments)
@@ -183,7 +185,9 @@ async def test_after_an_interruption_nothing_is_missing(stage, alice):
 
 
 async def test_what_is_paid_before_the_first_payment_was_told_is_not_missed(stage, day, alice):
-    """A shop stores its place as soon as it listens, and starts again before anybody has paid."""
+    """A shop saves its cursor as soon as it starts listening, then restarts before the first
+    payment arrives.
+    """
     async with alice.incoming() as payments:
         place = payments.place
     town = stage.town
@@ -209,7 +213,7 @@ async def test_a_shop_that_opens_begins_with_its_accounts_first_payment(alice):
 async def test_at_level_1_a_token_of_one_account_gets_payments_without_receipts(stage, day):
     token = stage.customer(day.alice)
     async with Wallet(network_of(stage), None, day.alice.account, token) as wallet:
-        with pytest.raises(Denied, match="no receipt"):  # it would show the payer's totals
+        with pytest.raises(Denied, match="no receipt"):  # it would reveal the payer's totals
             _ = [each async for each in wallet.incoming(after="0-0")]
         payment = await anext(wallet.incoming(after="0-0", receipts=False))
         assert payment.receipt is None
@@ -241,7 +245,9 @@ def test_a_plain_loop_waits_as_well(stage, day):
 
 
 async def test_a_wallet_takes_the_proofs_that_the_books_make_of_a_day_that_is_over(tmp_path):
-    """The day's last block does not show that no other one followed before midnight: the next day's first one does."""
+    """The day's last block does not prove that no other followed before midnight. The next day's
+    first block does.
+    """
     town = Town()
     holder = town.open(ALDER)
     town.seal(town.issues(holder, 5_00))

@@ -1,4 +1,6 @@
-"""A payment that waits for money: its receipt is genuine and says so, and no call of the wallet takes it for the end."""
+"""A payment queued for funds has a valid interim receipt, which the wallet never treats as
+final.
+"""
 
 import dataclasses
 from collections.abc import AsyncIterator
@@ -20,7 +22,7 @@ from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.test_client import HASTE, World
 
 CALM = dataclasses.replace(HASTE, answer_s=30.0)
-"""However busy the machine is, each answer is heard."""
+"""Timeouts long enough that no response is missed on a busy machine."""
 
 
 @pytest.fixture
@@ -39,7 +41,7 @@ async def test_pay_does_not_end_with_a_payment_that_waits(world: World) -> None:
 
 
 async def test_pay_goes_on_to_the_final_receipt(world: World) -> None:
-    """One node shows the interim receipt for ever; another has what became of the payment."""
+    """One node keeps returning the interim receipt, while another has the final one."""
     wallet = await world.start(queueing, settling, patience=CALM)
     world.nodes[1].ledger = type(world.ledger)(world.network, height=1)
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
@@ -53,7 +55,9 @@ async def test_who_waits_for_less_is_told_that_it_waits(world: World) -> None:
 
 
 async def test_its_passed_deadline_does_not_make_it_expired(world: World) -> None:
-    """It was ordered in time; every member shows a later block, and its interim receipt."""
+    """The payment was ordered in time. Every validator reports a later block and the interim
+    receipt.
+    """
     wallet = await world.start(queueing, queueing, queueing, queueing, patience=CALM)
     with pytest.raises(OutcomeUnknown):
         await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", timeout_s=0.1)
@@ -101,7 +105,7 @@ async def test_of_many_payments_those_that_wait_have_no_end_yet(world: World) ->
 
 
 async def test_paying_again_under_its_id_does_not_read_as_a_no(world: World) -> None:
-    """ID_TAKEN alone would invite the payer to choose another id, and to pay twice."""
+    """A bare ID_TAKEN would encourage the payer to choose another id and pay twice."""
     wallet = await world.start(queueing, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="accepted")
     world.nodes[0].manner = rejecting(RejectReason.ID_TAKEN)
@@ -112,7 +116,9 @@ async def test_paying_again_under_its_id_does_not_read_as_a_no(world: World) -> 
 
 
 async def test_a_receipt_whose_finality_does_not_fit_its_status_says_nothing(world: World) -> None:
-    """Items of a bundle are not held against every rule of a verifier, so this is asked again where they become outcomes."""
+    """Bundle items skip some verifier checks, so this check is repeated when they are converted to
+    outcomes.
+    """
     wallet = await world.start(queueing, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
     (receipt,) = world.ledger.receipts.values()
@@ -123,7 +129,9 @@ async def test_a_receipt_whose_finality_does_not_fit_its_status_says_nothing(wor
 
 
 async def test_who_waits_for_the_end_is_told_that_its_id_was_used_again(world: World) -> None:
-    """Days after the end the payer may take the id for another payment, and nodes name the newest one only: nobody waits for ever."""
+    """The payer may reuse the id days later, and nodes report only the newest payment. The caller
+    must not wait forever.
+    """
     wallet = await world.start(settling, patience=CALM)
     newer = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1")
     assert isinstance(newer, Settled)

@@ -1,4 +1,6 @@
-"""`tallystick iso check`: one verdict a message, for people and as JSON, and an exit code that scripts can trust."""
+"""`tallystick iso check` prints one result per message, as text or JSON, and has a reliable exit
+code.
+"""
 
 import json
 from pathlib import Path

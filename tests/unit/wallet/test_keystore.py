@@ -1,4 +1,6 @@
-"""Key files: opened by Ethereum's tools and opening theirs, cheap to refuse, never overwritten, never readable by others."""
+"""Keystore files are compatible with Ethereum tools, cheap to reject, never overwritten, and
+private to their owner.
+"""
 
 import hashlib
 import os
@@ -103,7 +105,7 @@ def test_a_file_that_asks_for_too_much_is_refused_before_memory_is_spent(
 
 
 def test_the_bounds_of_scrypt_and_pbkdf2() -> None:
-    check = keystore._checked_kdf  # the arithmetic alone: a derivation at the bound takes seconds
+    check = keystore._checked_kdf  # check only: deriving at the limit takes seconds
     at = {"salt": "00", "dklen": 32, "n": 2**18, "r": 16, "p": 4}
     assert 128 * at["n"] * at["r"] == keystore.SCRYPT_MEMORY_BYTES_MAX  # type: ignore[operator]
     assert check("scrypt", at)["p"] == 4
@@ -177,13 +179,15 @@ def test_a_file_that_opens_to_another_key_than_its_address_says_is_refused(
 
 
 def as_geth_wrote_it_in_2016(key: bytes, password: str) -> dict[str, Any]:
-    """Without the zeros at the key's beginning: encrypted by the same key stream, which is as long as the text."""
+    """Return a keystore as geth wrote it in 2016, with the key's leading zeros stripped before
+    encryption.
+    """
     from eth_hash.auto import keccak
 
     whole = keystore.encrypt(key, password, fast=True)
     short = len(key.lstrip(b"\0"))
     assert short < 32
-    # CTR is a stream: the same stream over the shorter text, under a MAC of its own.
+    # CTR is a stream cipher: apply the same key stream to the shorter text, then recompute the MAC.
     ciphertext = bytes.fromhex(whole["crypto"]["ciphertext"])
     stream = bytes(a ^ b for a, b in zip(ciphertext, key, strict=True))
     cut = bytes(a ^ b for a, b in zip(key.lstrip(b"\0"), stream, strict=False))
@@ -261,7 +265,7 @@ def test_a_folder_without_rights_is_a_sentence_and_an_error_of_ours(tmp_path: Pa
 
 
 def test_a_keystore_of_version_1_is_opened() -> None:
-    """As geth wrote them until 2015, with few rounds here."""
+    """Uses the format that geth wrote until 2015, with fewer rounds."""
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from eth_hash.auto import keccak
 

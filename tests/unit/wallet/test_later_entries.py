@@ -1,4 +1,4 @@
-"""Entries of a later release stop no reader, and never count as money received."""
+"""History entries from a future release do not break readers and never count as money received."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Today's apps and the receipts of tomorrow's networks: what a later level adds is read, and never called a lie."""
+"""Current apps accept what later protocol levels add to receipts and never report it as forged."""
 
 import msgspec
 import pytest

@@ -1,4 +1,6 @@
-"""The governor's side of a raise: which members' signatures count, who is missing and why, and how many failures the network survives."""
+"""Protocol upgrades as the governor sees them: valid signatures, missing validators, and fault
+tolerance.
+"""
 
 from pathlib import Path
 from typing import Any
@@ -42,7 +44,7 @@ def network() -> SmallNetwork:
 
 
 def signed(network: SmallNetwork, member: int, **own: Any) -> ReadyAnswer:
-    """What this member's node answers, unless `own` says otherwise."""
+    """Return this validator's signed readiness response, with fields overridden by `own`."""
     said: dict[str, Any] = {"level": 2, "meaning": MEANING, "until_ms": NOW_MS + HALF_AN_HOUR_MS}
     said |= own
     message = ready_message(
@@ -136,7 +138,9 @@ def test_a_raise_is_valid_for_no_longer_than_what_the_members_signed(network: Sm
 def test_a_raise_whose_end_is_not_known_lies_in_a_file_that_can_be_sent_again(
     network: SmallNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Members that return to an older release may have deleted it, and be bound to its block."""
+    """Validators that downgrade may have deleted the upgrade transaction while still being bound to
+    its block.
+    """
     monkeypatch.chdir(tmp_path)
     answers = [signed(network, member) for member in range(4)]
     names: dict[str, Any] = {"account": network.accounts[0], "id": PaymentId(bytes(32)), "now_ms": NOW_MS}  # fmt: skip

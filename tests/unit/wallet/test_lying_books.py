@@ -1,6 +1,7 @@
-"""Whatever the books tell of a payment, an app hears what its receipt proves, or gets an error.
+"""With a malicious books service, an app gets either what the receipt proves or an error.
 
-Each field that the SDK reads is changed once. A field that is neither held against a receipt nor named here as the books' word makes this fail.
+Each field that the SDK reads is tampered with once. The test fails for any field that is neither
+verified against a receipt nor listed here as trusted.
 """
 
 import inspect
@@ -24,32 +25,35 @@ from tests.unit.wallet.test_history import network_of
 
 QUICK = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
 WORDS = {
-    "balance_minor": "balance",  # a receipt holds no balance: `Wallet.balance` is proven
-    "reference": "reference",  # what the payer's bank has noted beside the ledger
-    "advice": "advice",  # a sentence for people about what did not settle
-    "other.bank": "bank",  # the account beside it is proven
+    "balance_minor": "balance",  # not in a receipt; `Wallet.balance` is proven
+    "reference": "reference",  # recorded off-ledger by the payer's bank
+    "advice": "advice",  # explains why a payment did not settle
+    "other.bank": "bank",  # the account itself is proven
 }
-"""Field → what of an `Entry` is the books' word."""
+"""Maps each unverified response field to the `Entry` attribute that it fills."""
 UNREAD = {"other.participant"}
-"""Fields that the SDK passes over."""
+"""Fields that the SDK ignores."""
 ANSWERS = {
-    "PageAnswer": {"lines", "as_of", "next"},  # lines one by one; their order; how far the books lag
+    "PageAnswer": {"lines", "as_of", "next"},  # the lines, their order, and indexing lag
     "AsOfAnswer": {"height", "time_ms"},
-    "StatusAnswer": {"height", "time_zone"},  # asked where no node says a height; where days begin
-    "PaymentAnswer": {"place", "status", "reason"},  # for tokens that are shown no receipts
+    # fallback height if no node reports one; day boundaries
+    "StatusAnswer": {"height", "time_zone"},
+    "PaymentAnswer": {"place", "status", "reason"},  # for tokens without access to receipts
     "StatementAnswer": {"account", "first_height", "last_height", "totals", "lines", "as_of"},
     "TotalsAnswer": {"asset", "exponent", "opening_minor", "in_minor", "out_minor", "closing_minor", "payments"},
-    "ChangesAnswer": {"changes", "as_of", "next"},  # who changed which rule: a history, of which each line names the receipt that proves it
+    # history of rule changes; each line identifies the receipt that proves it
+    "ChangesAnswer": {"changes", "as_of", "next"},
     "ChangeAnswer": {"place", "time_ms", "account", "keys", "id", "decisions"},
     "DecisionAnswer": {"kind", "from_height", "before", "after", "asset", "exponent", "rule", "tier", "account", "role"},
-    "ProofsAnswer": {"made"},  # how far the proofs of a past time are; the statement made of them proves itself
+    # progress of historical proofs; the resulting statement is verified separately
+    "ProofsAnswer": {"made"},
     "ProofsMade": {"why"},
 }  # fmt: skip
-"""What else the SDK reads of the books' word. `proven_statement` is the proof of a statement."""
+"""Other fields that the SDK trusts. Statements are proven by `proven_statement`."""
 
 
 def read_fields() -> list[str]:
-    """Of a line; those of the other party with a point."""
+    """Return the field names of a history line, with the counterparty's fields in dotted form."""
     party = [f"other.{each.name}" for each in fields(PartyAnswer)]
     return [each.name for each in fields(LineAnswer) if each.name != "other"] + party
 
@@ -97,7 +101,7 @@ async def alice(stage: BooksStage, liar: Liar, day: Everyday) -> AsyncIterator[W
 
 
 async def before_bobs_payment(wallet: Wallet) -> str:
-    """The place in front of the first payment that somebody made to Alice."""
+    """Return the cursor just before the first payment to Alice."""
     lines = await wallet.history(limit=200, newest_first=False)
     places = [each.place for each in lines]
     (first, *_) = [at for at, each in enumerate(lines) if each.moved > 0 and each.counterparty]
@@ -105,7 +109,7 @@ async def before_bobs_payment(wallet: Wallet) -> str:
 
 
 async def heard(wallet: Wallet, how: str, after: str) -> Entry | None:
-    """The next payment, as an app hears of it; None for an error."""
+    """Return the next payment as an app receives it, or None on error."""
     try:
         if how == "history":
             (entry,) = await wallet.history(limit=1, newest_first=False, after=after, receipts=True)

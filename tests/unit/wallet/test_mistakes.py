@@ -1,4 +1,4 @@
-"""Plain mistakes of types are named as what they are, before anything is sent."""
+"""Arguments of the wrong type raise a clear error before anything is sent."""
 
 from pathlib import Path
 from typing import Any
@@ -34,7 +34,9 @@ async def test_a_payment_of_wrong_types_says_which(changes: dict[str, Any], said
 
 
 async def test_an_asset_of_which_nobody_can_tell_is_not_called_unknown() -> None:
-    """It may have been added since the founding: then the payment is right, and only the nodes are away."""
+    """The asset may have been added after genesis. In that case the payment is valid and the nodes
+    are just unreachable.
+    """
     quick = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.1)
     async with Wallet(FILE, NETWORK.signers[1], patience=quick) as wallet:
         with pytest.raises(Unreachable):

@@ -1,4 +1,6 @@
-"""What somebody calls a payment when he pays stands in his bank's lists afterwards, though the ledger holds only a digest of it."""
+"""A payer's reference appears in their bank's payment history, although the ledger stores only its
+digest.
+"""
 
 import subprocess
 import sys
@@ -23,6 +25,6 @@ def test_payments_are_listed_under_the_references_that_they_were_made_with(tmp_p
         with network.blocking_wallet("bank-a") as bank:
             deadline = time.monotonic() + 120
             while len(listed := bank.history()) < 4 and time.monotonic() < deadline:
-                time.sleep(0.1)  # the books follow a moment later
+                time.sleep(0.1)  # the books service lags slightly
             *paid, _funded = listed
             assert {each.reference for each in paid} == {"Miete März 7", "0002", "Invoice 77"}

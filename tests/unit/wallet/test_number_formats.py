@@ -1,4 +1,6 @@
-"""What a spreadsheet shows of a number, by the codes of ECMA-376 part 1, section 18.8.31."""
+"""How a spreadsheet displays a number under the format codes of ECMA-376 part 1, section
+18.8.31.
+"""
 
 from decimal import Decimal
 

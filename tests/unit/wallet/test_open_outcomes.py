@@ -1,4 +1,6 @@
-"""A payment that may still settle is never told as one that failed, and whoever repeats it as he is told to pays once."""
+"""A payment that may still settle is never reported as failed, and retrying as advised pays only
+once.
+"""
 
 import re
 
@@ -12,7 +14,7 @@ from tests.unit.wallet.fake_node import received, settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM
 
-__all__ = ["world"]  # the fixture
+__all__ = ["world"]  # pytest fixture
 
 
 def asked_for(world: World, payer: Wallet, amount: str | None, **how) -> PaymentRequest:
@@ -21,7 +23,9 @@ def asked_for(world: World, payer: Wallet, amount: str | None, **how) -> Payment
 
 
 def ends_after_the_first_answer(wallet: Wallet, manner):
-    """The manner of a node after whose answer the wallet waits no longer, however slow this machine is."""
+    """Wrap a node behaviour so that the wallet stops waiting after its first response, regardless
+    of timing.
+    """
 
     def answer(node, raws):
         wallet.endpoints.closed = True

@@ -1,4 +1,4 @@
-"""Outcomes say what was paid, and print as people read it."""
+"""Outcomes report what was paid and have a readable string form."""
 
 from dataclasses import replace
 from decimal import Decimal

@@ -1,4 +1,6 @@
-"""`pay --file` as a clerk uses it: looked at first, paid once, whatever a spreadsheet or the disk does in between."""
+"""`pay --file` previews a file and pays it exactly once, despite spreadsheet edits and disk
+failures.
+"""
 
 import csv
 import json
@@ -23,7 +25,7 @@ from tests.unit.wallet.test_client import one_id_once
 
 
 def pay(desk: Desk, path: Path, *words: str) -> Any:
-    """Run it for machines: the exit code, and the document."""
+    """Run `pay --file --json` and return the exit code and the parsed output."""
     done = desk.run("pay", "--file", str(path), "--json", *words)
     assert "Traceback" not in done.output
     return done.exit_code, json.loads(done.stdout)
@@ -35,7 +37,7 @@ def results(path: Path) -> list[dict[str, str]]:
 
 
 def save_as(path: Path, old: str, new: str, name: str = "") -> Path:
-    """The file with another text in it, under its own or another name."""
+    """Replace text in the file and save it, optionally under another name."""
     other = path.with_name(name or path.name)
     other.write_text(path.read_text("utf-8").replace(old, new), "utf-8")
     return other
@@ -97,7 +99,7 @@ def test_a_card_number_is_no_id_unless_it_was_paid_before(
         )
     once = desk.run("pay", desk.creditor, "5.00", "USD", "--id", "4111111111111111")
     assert (once.exit_code, "payment card number (…1111)" in once.output) == (2, True)
-    with monkeypatch.context() as earlier:  # a release that took it
+    with monkeypatch.context() as earlier:  # simulate a release that accepted it
         earlier.setattr(loader, "card_numbers_among", lambda _: [])
         assert pay(desk, path)[0] == 0
     assert pay(desk, path)[0] == 0
@@ -146,7 +148,7 @@ def test_the_results_say_who_paid_what_to_whom_and_nothing_in_them_is_a_formula(
 def test_two_runs_of_one_file_that_met_pay_once_and_both_say_so_for_ever(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The journal has the bytes of the second run last, and the ledger rejected them."""
+    """The journal's last entry is the second run's transaction, which the ledger rejected."""
     desk.node.manner = one_id_once
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     pay(desk, path)
@@ -218,7 +220,7 @@ def test_next_month_under_the_same_name_is_no_question(desk: Desk) -> None:
 
 
 def test_a_file_that_was_moved_is_known_by_the_journal_that_stayed(desk: Desk) -> None:
-    """The node of this test would pay every new transaction, also under a used id."""
+    """The fake node would settle every new transaction, even under a used id."""
     path = desk.file(f"a,{desk.creditor},4.00,USD")
     pay(desk, path)
     away = desk.folder / "archive" / "december"
@@ -268,9 +270,7 @@ def test_a_renamed_copy_promises_no_other_payment_under_a_used_id(
     assert said["faults"][0]["sentence"] == (
         f"0003 already paid 7.00 USD to {desk.creditor} in block 1; a new id would pay 7.50 USD to {other} in addition"
     )
-    days_later(
-        monkeypatch
-    )  # the ledger has forgotten the id, and next month's file may use it again
+    days_later(monkeypatch)  # the ledger has forgotten the id, so next month's file may reuse it
     assert pay(desk, copy, *words)[0] == 0
 
 
@@ -280,7 +280,7 @@ def test_so_many_journals_are_asked(desk: Desk, monkeypatch: pytest.MonkeyPatch)
     pay(desk, desk.file(f"b,{desk.creditor},5.00,USD", name="new.csv"))
     os.utime(desk.folder / "old.csv.journal", (1, 1))
     path = desk.file(f"1,{desk.creditor},4.00,USD")
-    desk.node.lags = True  # else the ledger knows it, too
+    desk.node.lags = True  # otherwise the ledger would also report the id
     monkeypatch.setattr(earlier, "JOURNALS_MAX", 2)
     assert pay(desk, path, "--dry-run")[0] == 2
     monkeypatch.setattr(earlier, "JOURNALS_MAX", 1)
@@ -295,7 +295,7 @@ def days_later(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_next_months_file_with_the_same_ids_is_paid_with_a_warning(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The ledger reserves ids for two days, and programs count on from 1 in every file."""
+    """The ledger reserves ids for two days, and many programs number every file from 1."""
     november = desk.file(f"1,{desk.creditor},4.00,USD", name="november.csv")
     pay(desk, november)
     days_later(monkeypatch)
@@ -352,7 +352,7 @@ def test_a_file_in_the_place_of_the_folder_for_receipts_is_named(desk: Desk) -> 
 
 
 def test_results_that_cannot_be_written_after_all_change_no_outcome(desk: Desk) -> None:
-    """As when the disk fills up, or somebody removes the folder."""
+    """Simulates a full disk or a deleted output directory."""
     place = desk.folder / "out"
     place.mkdir()
 
@@ -378,7 +378,7 @@ def test_whoever_interrupts_a_file_is_told_what_stands(
     pay(desk, path)
 
     def interrupted(node: FakeNode, raws: list[bytes]) -> Any:
-        """The first request is answered; then somebody loses patience."""
+        """Settle the first request, then simulate Ctrl-C."""
         if len(raws) == bulk.CHUNK_TRANSACTIONS:
             return settling(node, raws)
         os.kill(os.getpid(), signal.SIGINT)

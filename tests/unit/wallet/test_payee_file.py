@@ -1,4 +1,6 @@
-"""Files of payees as people save them: read like a clean one, or refused with the cell and its cause."""
+"""Payee files in real-world formats are either parsed correctly or refused with the cell and the
+cause.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A payment file is read whole, and every fault has its line and column."""
+"""A payment file is parsed completely, and every error has a line and column."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The manual's page about payment files tells what happens: its examples run as they are written."""
+"""The examples in the payment files guide run as written."""
 
 import re
 import shlex
@@ -27,7 +27,9 @@ def desk(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> Desk:
 
 
 def money_comes_later(node: FakeNode, raws: list[bytes]) -> Any:
-    """What is above 10,000.00 is not covered the first time, and is when it is paid again."""
+    """Reject amounts above 10,000.00 for insufficient funds the first time, and settle them on
+    retry.
+    """
     known = [decode(each.transaction) for each in node.ledger.receipts.values()]
     seen = [each.amount_minor for each in known]  # type: ignore[union-attr]
     for raw in raws:

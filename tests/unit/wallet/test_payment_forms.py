@@ -1,5 +1,6 @@
-"""One payment file in the many forms that people, Windows and spreadsheets give it: each is read as the same payments, or refused
-with a cause that a clerk understands."""
+"""Variants of one payment file, as users, Windows and spreadsheets save it, parse identically or
+fail with a clear error.
+"""
 
 from collections.abc import Sequence
 
@@ -37,7 +38,7 @@ def fault(content: str | bytes) -> str:
 
 
 def amounts(*written: str, separator: str = ";") -> PaymentFile:
-    """A file with these amounts of dollars."""
+    """Parse a payment file with these USD amounts."""
     head = separator.join(("id", "creditor", "amount", "asset"))
     lines = (separator.join((f"a{n}", CREDITOR, text, "USD")) for n, text in enumerate(written))
     return read("\n".join((head, *lines)))
@@ -144,7 +145,7 @@ def test_a_column_of_remarks_is_passed_over(name: str) -> None:
 
 
 def test_decimals_that_came_to_stand_under_remarks_are_asked_back() -> None:
-    """4,50 without quotes are two cells, and 4 would be paid."""
+    """An unquoted 4,50 is parsed as two cells, so 4 would be paid."""
     said = fault(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50\n")
     assert said.startswith("line 2, column 4 (amount): 4 followed by 50 may mean 4,50: write 4.50")
     assert len(read(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4.00,50\n").lines) == 1
@@ -288,7 +289,7 @@ def test_a_sheet_whose_header_is_wrong_is_not_left_out_either(other: Sequence[ob
 def test_rows_that_nobody_sees_stop_the_file_by_their_numbers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whoever filtered them out believes that they are not paid."""
+    """A user who filtered the rows out expects them not to be paid."""
     sheet = [["Salaries"], HEAD, *([f"a{n}", CREDITOR, 4, "USD"] for n in range(6)), [], []]
     file = read(workbooks.workbook(sheet, hidden_rows=(4, 6, 7, 9)))
     assert (file.lines, len(file.faults)) == ((), 1)

@@ -1,4 +1,6 @@
-"""A request for money as it travels: what the payer can believe of it, and what the payee reads out of a payment."""
+"""Payment requests: what the payer can verify, and what the payee learns from the resulting
+payment.
+"""
 
 import textwrap
 from collections.abc import Callable
@@ -31,7 +33,7 @@ def wallet_of(bank: int, account: bytes | None = None, now_ms: int = NOW_MS) -> 
 
 
 def payment(asked: PaymentRequest, amount: str, **other: Any) -> Entry:
-    """A payment that came in and names this request."""
+    """Return an incoming payment that refers to this request."""
     told = {
         "place": "20-1",
         "time_ms": NOW_MS + 1,
@@ -209,7 +211,7 @@ def test_a_bank_with_two_keys_signs_a_badge_twice() -> None:
 
 
 def test_what_is_signed_is_the_same_for_any_wallet_of_ethereums() -> None:
-    """The badge's digest is EIP-712's, so hardware signers and browsers can make it."""
+    """The payee credential uses an EIP-712 digest, so hardware and browser wallets can sign it."""
     from eth_account.messages import encode_typed_data
     from sha3 import keccak_256
 

@@ -1,4 +1,4 @@
-"""Asking for money and paying what was asked for, at a terminal."""
+"""Tests the CLI commands that create and pay payment requests."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""One id goes with a payment to every node that is asked, and comes back with its outcome or its error."""
+"""A payment uses one request id for every node, and the id is included in its outcome or error."""
 
 from contextvars import copy_context
 
@@ -11,7 +11,7 @@ from tallystick.wallet.errors import NotTaken
 from tests.unit.wallet.fake_node import refusing, settling, silent
 from tests.unit.wallet.test_client import World, decode_unsigned, world
 
-__all__ = ["world"]  # the fixture
+__all__ = ["world"]  # pytest fixture
 
 
 async def test_a_payment_has_one_id_at_every_node_and_in_its_outcome(world: World) -> None:

@@ -1,4 +1,6 @@
-"""A payment to its end: its receipt, or the proof that it was never ordered; whichever node is honest, through an outage, too."""
+"""Resolving a payment yields its receipt or a non-inclusion proof from any honest node, even across
+an outage.
+"""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -52,7 +54,9 @@ async def resolved(wallet: Wallet, one: Signed, timeout_s: float = 5.0) -> Any:
 
 
 async def test_what_was_never_ordered_is_proven_so_by_one_node(world: World) -> None:
-    """Three members are silent or conceal; no f+1 words are needed, since one proof is enough."""
+    """Three validators withhold the proof. One proof is enough, so f+1 matching responses are not
+    needed.
+    """
     wallet = await world.start(settling, settling, settling, settling)
     for node in world.nodes[:3]:
         node.conceals = True
@@ -83,7 +87,9 @@ async def test_what_was_ordered_ends_in_its_receipt(world: World) -> None:
 
 
 async def test_a_second_payment_under_its_id_ends_in_its_own_rejection(world: World) -> None:
-    """The node looks receipts up by id, which has the first one's; the absence's refusal names the body."""
+    """A lookup by id finds the first payment's receipt. The refused non-inclusion request supplies
+    the second's body id.
+    """
     wallet = await world.start(settling)
     first, second = signed(wallet, world), signed(wallet, world, amount_minor=500)
     world.ledger.order([first.raw])
@@ -100,7 +106,7 @@ async def test_a_strangers_copy_does_not_stand_for_the_payment(world: World) -> 
     copy = encode(replace(decode(lost.raw), witnesses=decode(signed(wallet, world, amount_minor=1).raw).witnesses))  # fmt: skip
     world.ledger.order([copy], RejectReason.WRONG_KEYS)
     receipts = dict(world.ledger.receipts)
-    world.ledger.receipts.clear()  # looked up by digest, no honest node gives that receipt
+    world.ledger.receipts.clear()  # an honest node would not return that receipt for this digest
     world.ledger.time_ms = lost.valid_until_ms + WINDOW_MS
     assert isinstance(await resolved(wallet, lost), Expired)
     assert len(receipts) == 1
@@ -109,7 +115,7 @@ async def test_a_strangers_copy_does_not_stand_for_the_payment(world: World) -> 
 async def test_until_its_window_is_closed_nothing_is_known(world: World) -> None:
     wallet = await world.start(settling, silent)
     lost = signed(wallet, world)
-    world.ledger.time_ms = lost.valid_until_ms + 1  # past its deadline, in its window
+    world.ledger.time_ms = lost.valid_until_ms + 1  # past the deadline, window still open
     with pytest.raises(OutcomeUnknown) as unknown:
         await resolved(wallet, lost, timeout_s=0.1)
     assert unknown.value.reference.digest == lost.reference.digest

@@ -1,4 +1,4 @@
-"""Which ids may be one and the same, after a spreadsheet has saved the file again."""
+"""Detects ids that may be identical after a spreadsheet has reformatted them."""
 
 import pytest
 

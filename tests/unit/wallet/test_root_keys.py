@@ -1,4 +1,6 @@
-"""A badge counts by the root keys that its bank has today, as f+1 members name them."""
+"""A payee credential is verified against its bank's current root keys, as reported by f+1
+validators.
+"""
 
 import asyncio
 
@@ -13,14 +15,16 @@ from tests.unit.wallet.fake_node import settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM
 
-__all__ = ["world"]  # the fixture
+__all__ = ["world"]  # pytest fixture
 
 OLD, NEW = LocalSigner(bytes([3]) * 32), LocalSigner(bytes([9]) * 32)
-"""Bank B's key of genesis, and the one that replaces it."""
+"""Bank B's genesis key and its replacement."""
 
 
 async def payer_of(world: World, *said: LocalSigner | None) -> Wallet:
-    """A wallet whose four nodes name these keys; None: the node's release is older."""
+    """Return a wallet whose four nodes report these keys. None simulates a node on an older
+    release.
+    """
     wallet = await world.start(*[settling] * 4, patience=CALM)
     name(world, *said)
     return wallet

@@ -1,4 +1,6 @@
-"""What a program sees of a payment at level 2: the same outcome as ever, with what the rules saw if its bank is told."""
+"""At protocol level 2, a payment has the same outcome as before, plus AML findings if its bank may
+see them.
+"""
 
 from functools import cache
 
@@ -20,7 +22,7 @@ from tests.books.waiting import waiting_town
 
 @cache
 def raised() -> Town:
-    """The last block has two payments: one settles, a rule stops the other."""
+    """Return a ledger whose last block has one settled payment and one stopped by an AML rule."""
     town = Town()
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(town.issues(alice, 30_000_00))
@@ -30,7 +32,9 @@ def raised() -> Town:
 
 
 def bundled(index: int) -> tuple[Bundle2, BundleItem2, Signed]:
-    """What a node answers the payer's bank about one of them, and what was signed."""
+    """Return the bundle that the payer's bank gets for one payment, its item, and the signed
+    transaction.
+    """
     town = raised()
     height = len(town.blocks)
     bundle = Checker(town.genesis).bundle("node", LedgerReader(town.ledger).bundle(height, [index]))
@@ -64,7 +68,7 @@ def test_findings_that_the_receipt_does_not_commit_to_are_not_believed() -> None
 
 
 def test_an_end_in_a_later_block_is_believed_without_the_bytes_in_that_block() -> None:
-    """As whoever sends the bytes of a payment again that waited is told, among many others."""
+    """This is the response when a previously held payment is resubmitted as part of a batch."""
     stage = waiting_town()
     town, began, ended = stage.town, stage.began["released"], stage.ended["released"]
     digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))

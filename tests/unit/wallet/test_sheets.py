@@ -1,4 +1,4 @@
-"""Workbooks as offices keep them: what the sheet shows is paid, or nothing is."""
+"""For real-world workbooks, either the displayed amounts are paid or nothing is."""
 
 from datetime import UTC, datetime, timedelta, timezone
 from io import BytesIO
@@ -27,14 +27,14 @@ def read(content: bytes) -> PaymentFile:
 
 
 def one(content: bytes) -> int | str:
-    """The one payment's amount in minor units, or what is said against it."""
+    """Return the amount of the file's only payment in minor units, or the error message."""
     file = read(content)
     (found,) = file.lines or file.faults
     return found.amount_minor if file.lines else str(found)  # type: ignore[union-attr]
 
 
 def amount(held: object, code: str, asset: str = "USD") -> int | str:
-    """The same for an amount with a format."""
+    """Return the result of `one` for an amount cell with the number format `code`."""
     row = ["a", CREDITOR, cell(held, style=1), asset]
     return one(workbooks.workbook([HEAD, row], formats=("General", code)))
 
@@ -94,7 +94,7 @@ def test_a_formula_counts_by_its_result_unless_that_may_be_old() -> None:
 
 @pytest.mark.parametrize("place", range(4))
 def test_a_line_that_is_struck_out_is_asked_back(place: int) -> None:
-    """Whoever struck it out believes that it is not paid."""
+    """A user who struck the line out expects it not to be paid."""
     row: list[object] = ["a", CREDITOR, 4, "USD"]
     row[place] = cell(row[place], style=2)
     file = read(workbooks.workbook([HEAD, row, ["b", CREDITOR, 5, "USD"]], struck=[2]))

@@ -1,4 +1,4 @@
-"""A signer signs what a wallet of Ethereum's would sign, and shows its secret to nobody."""
+"""A signer produces the same signatures as an Ethereum wallet and never exposes its secret key."""
 
 import copy
 

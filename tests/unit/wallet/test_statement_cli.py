@@ -1,4 +1,4 @@
-"""A statement with proofs is verified by the same command as a receipt."""
+"""The receipt verification command also verifies statements with proofs."""
 
 import json
 

@@ -1,6 +1,7 @@
-"""A proven statement is taken for a period only if it covers all of it.
+"""A proven statement is accepted for a period only if it covers the whole period.
 
-This one goes from the network's first block, on the morning of 5 January (UTC), to the next afternoon: on Hawaii that is all of the fifth.
+The test statement runs from the network's first block, on the morning of 5 January (UTC), to the
+next afternoon. In Hawaii's time zone, that covers all of 5 January.
 """
 
 import pytest

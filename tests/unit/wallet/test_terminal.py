@@ -1,4 +1,4 @@
-"""What clerks type and see: amounts, names, paths and windows as they are."""
+"""CLI input and output with realistic amounts, names, paths and terminal sizes."""
 
 import json
 import os
@@ -122,7 +122,7 @@ def test_a_receipt_is_checked_for_what_its_reader_expects(desk: Desk) -> None:
 
 
 class Window:
-    """A terminal of some columns."""
+    """A fake terminal with a fixed width."""
 
     encoding = "utf-8"
 

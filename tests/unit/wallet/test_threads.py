@@ -1,4 +1,6 @@
-"""Threads share one `BlockingWallet`, as the views of a web server do: each gets its own answer, and each order is paid once."""
+"""Threads can share one `BlockingWallet`, as in a web server. Each gets its own result, and each
+order is paid once.
+"""
 
 import asyncio
 import subprocess
@@ -28,7 +30,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 def paid_to(network: RunningNetwork, key: LocalSigner) -> tuple[str, BlockingWallet]:
-    """A new account, and the wallet that sees what it was paid."""
+    """Open an account and return its id and a wallet that can read its incoming payments."""
     account = network.open_account("bank-b", key)
     return account.hex(), network.blocking_wallet("bank-b", account, key)
 
@@ -44,7 +46,7 @@ def test_each_thread_pays_its_own_order_once(network: RunningNetwork) -> None:
 
 
 def test_what_a_call_is_to_call_runs_on_the_thread_that_called(network: RunningNetwork) -> None:
-    """A database connection belongs to its thread, and so may a key store's session."""
+    """Database connections, and some key store sessions, are bound to one thread."""
 
     class Here(threading.local):
         name = ""
@@ -124,7 +126,9 @@ def test_closing_lets_others_know_how_their_payment_stands(network: RunningNetwo
 
 
 def program_says(script: str, *words: object) -> str:
-    """Return what a program prints, which has to end well and without a complaint."""
+    """Run a script, assert that it succeeds with nothing on standard error, and return its
+    output.
+    """
     command = [sys.executable, "-c", script, *map(str, words)]
     told = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
     assert (told.returncode, told.stderr) == (0, "")
@@ -162,9 +166,11 @@ with BlockingWallet.connect(folder, key, None, token) as bank, ThreadPoolExecuto
 
 
 def test_forked_processes_pay_by_connections_of_their_own(network: RunningNetwork) -> None:
-    """As a server does that loads its program once and then forks its workers, while its own threads go on paying.
+    """Simulates a pre-fork server that forks workers while its own threads keep paying.
 
-    It is a program of its own. In this one the nodes run, and a child would wait for ever for a lock of OpenSSL that they held at the fork."""
+    The server is a separate program. The nodes run in the test process, so a child forked from it
+    could deadlock on an OpenSSL lock that they held at the fork.
+    """
     shop, till = paid_to(network, LocalSigner.generate())
     with till:
         ends = program_says(FORKING_SERVER, network.folder, network.token("bank-a"), shop)

@@ -1,4 +1,6 @@
-"""An id that the caller chose pays once, for ever: before anything is signed under it, whoever still remembers is asked."""
+"""A caller-chosen id is paid at most once, ever. The wallet checks for earlier use before it
+signs.
+"""
 
 import dataclasses
 from collections.abc import AsyncIterator
@@ -20,10 +22,10 @@ from tests.unit.wallet.networks import NOW_MS, small_network
 from tests.unit.wallet.test_client import HASTE, World
 
 CALM = dataclasses.replace(HASTE, answer_s=30.0)
-"""However busy the machine is, each answer is heard."""
+"""Timeouts long enough that no response is missed on a busy machine."""
 
 LATER_MS = 3 * 24 * 3_600_000
-"""Longer than the ledger keeps an id."""
+"""Longer than the ledger reserves an id."""
 
 
 @pytest.fixture
@@ -34,7 +36,9 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 
 
 async def with_books(world: World) -> tuple[Wallet, FakeNode]:
-    """A wallet whose nodes have pruned their old blocks, and books that have all of them."""
+    """Return a wallet whose nodes have pruned old blocks, and a books service that has all
+    blocks.
+    """
     first = await world.start(*[settling] * 4, patience=CALM)
     books = FakeNode("books", world.ledger, settling, None)
     entry = await books.start(world.folder)
@@ -58,7 +62,7 @@ async def test_what_was_paid_on_friday_is_not_paid_again_on_monday(world: World)
 
 
 async def test_another_payment_under_an_old_id_is_refused_and_not_sent(world: World) -> None:
-    """The ledger would take the id again, and a receipt that says ID_TAKEN cannot be had."""
+    """The ledger would accept the id again, so there can be no ID_TAKEN receipt."""
     wallet = await world.start(*[settling] * 4, patience=CALM)
     await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     world.now_ms += LATER_MS
@@ -79,7 +83,7 @@ async def test_an_old_rejection_says_that_it_is_old_and_what_helps(world: World)
 
 
 async def test_two_members_have_to_say_that_an_id_was_never_used(world: World) -> None:
-    """One of them lies, or has been away for days."""
+    """One validator is malicious or has been offline for days."""
     wallet = await world.start(*[settling] * 4, patience=CALM)
     first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
     world.nodes[0].lags = True
@@ -185,7 +189,9 @@ async def test_a_token_that_may_not_ask_pays_as_ever(world: World) -> None:
 
 
 async def test_the_deadline_counts_from_before_the_question(world: World) -> None:
-    """A process that sleeps between asking and signing signs what is too late, whoever has paid meanwhile."""
+    """If the process is suspended between the check and signing, the transaction is already
+    expired, so it cannot duplicate a payment made meanwhile.
+    """
     wallet = await world.start(*[settling] * 4, patience=CALM)
     ask = wallet.used_ids.outcome_ever
 
@@ -206,7 +212,7 @@ async def test_who_slept_hears_that_somebody_else_has_paid_and_not_that_it_expir
     pursue = wallet._pursue
 
     async def too_late(signed: Signed, *how: object) -> Expired:
-        """Another process has paid under the id since it was asked about."""
+        """Simulate another process paying with the id after the check."""
         paid = await pursue(signed, *how)
         assert isinstance(paid, Settled)
         return Expired(signed.reference, None, None)
@@ -218,7 +224,9 @@ async def test_who_slept_hears_that_somebody_else_has_paid_and_not_that_it_expir
 
 
 async def test_a_member_that_still_knows_the_block_is_believed_to_know(world: World) -> None:
-    """It joined from a snapshot: the transaction is gone, its place is not. Without books nobody shows a receipt."""
+    """The node joined from a snapshot and has the transaction's position but not its body. Only a
+    books service could supply the receipt.
+    """
     wallet = await world.start(*[settling] * 4, patience=CALM)
     for node in world.nodes:
         node.pruned, node.pruned_at = True, 7

@@ -1,4 +1,6 @@
-"""An officer's list has the payment that somebody else made a moment ago, though the books are a block behind the nodes."""
+"""A reviewer's list includes a payment made a moment ago, even if the books service is a block
+behind.
+"""
 
 import asyncio
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""What an officer types to name who decides, and what he reads of a payment that waits for its score."""
+"""CLI input for appointing reviewers, and the text shown for a payment that awaits its fraud
+score.
+"""
 
 from decimal import Decimal
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Numbers from `get_transaction_count` keep payments apart, whoever asks, and whatever the clock does."""
+"""Nonces from `get_transaction_count` are unique across callers and despite clock changes."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,4 +12,4 @@ def test_no_number_is_given_twice_and_each_is_larger() -> None:
     clocks = (lambda: 1_800_000_000_001, lambda: 5, lambda: 4)
     one_after_the_other = [new_number(clock) for clock in clocks]
     assert sorted(one_after_the_other) == one_after_the_other
-    assert max(found) < one_after_the_other[0] < 2**63  # what a database keeps as a number
+    assert max(found) < one_after_the_other[0] < 2**63  # fits a database integer

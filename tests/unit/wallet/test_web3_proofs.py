@@ -1,4 +1,6 @@
-"""The web3 provider tells no payment on the books' word alone because nodes are away, and no waiting payment as one that has failed."""
+"""The web3 provider never reports an unproven payment when nodes are down, or a held payment as
+failed.
+"""
 
 from typing import Any
 
@@ -15,11 +17,11 @@ from tests.unit.wallet.fake_node import queueing, settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM
 
-__all__ = ["world"]  # the fixture
+__all__ = ["world"]  # pytest fixture
 
 
 class Books:
-    """They tell that a payment has ended, and prove it or not."""
+    """A fake books service that reports a payment as final, with or without proof."""
 
     def __init__(self, receipt: Receipt, payee: bytes, proves: bool) -> None:
         outcome = receipt.outcome

@@ -1,4 +1,6 @@
-"""What a clerk reads when a limit stops his payment: how much can still be sent is said of a limit for a time alone."""
+"""Messages for a payment stopped by a limit mention the remaining headroom only for time-based
+limits.
+"""
 
 from tallystick.wallet.cli.outcome_output import finding_document, finding_line
 from tallystick.wallet.cli.payment_file.results import limit_says
@@ -12,7 +14,7 @@ DAY = RuleFinding("R04", 2, "HOLD", 800_000, 500_000, 500_000)
 
 
 def test_above_the_limit_for_one_payment_smaller_ones_may_still_leave() -> None:
-    """The ledger's headroom of this rule is 0, since this payment may not leave."""
+    """The ledger reports a headroom of 0 for this rule because it blocks this payment."""
     assert limit_says(CAP, TERMS, "USD") == "The limit is 1000.00 USD."
     assert (
         limit_says(DAY, TERMS, "USD")

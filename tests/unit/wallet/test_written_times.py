@@ -1,4 +1,4 @@
-"""Times as people write them: what can be read in two ways is asked back."""
+"""Parsing of user-entered times, which refuses ambiguous input."""
 
 from datetime import UTC, datetime, timedelta, timezone
 

@@ -1,4 +1,4 @@
-"""Small xlsx and ods files for tests, written part by part as the standards describe them."""
+"""Builds small xlsx and ods files for tests, part by part, following the standards."""
 
 from collections.abc import Sequence
 from io import BytesIO
@@ -10,11 +10,13 @@ LINKS = "http://schemas.openxmlformats.org/officeDocument/2006/relationships"
 PACKAGE = "http://schemas.openxmlformats.org/package/2006/relationships"
 
 FORMATS = ("General", "0000", "#,##0.00", "mmm-yy", "#,##0.00\\ [$€-407]", '"INV-"0', "0%")
-"""A cell names one by its position."""
+"""Number formats. A cell's style is an index into this tuple."""
 
 
 def cell(value: object, style: int = 0, formula: str = "") -> str:
-    """One `<c>`: numbers as numbers, text as text; with a formula and None, one that was never computed."""
+    """Return a `<c>` element for a number or text. A formula with the value None was never
+    calculated.
+    """
     inner = f"<f>{escape(formula)}</f>" if formula else ""
     if value is None:
         return f'<c s="{style}">{inner}</c>'
@@ -33,9 +35,12 @@ def workbook(
     struck: Sequence[int] = (),
     settings: str = "",
 ) -> bytes:
-    """Sheets of rows of cells, each a value or what `cell` made; `hidden` is the position of a sheet that nobody sees, `hidden_rows` are
-    numbers of such rows, `cols` says how columns look, `struck` names styles (positions in `formats`) with a line through the text, `settings` are further elements of the
-    workbook."""
+    """Return an xlsx file from sheets of rows. Each cell is a value or a result of `cell`.
+
+    `hidden` is the index of a hidden sheet, and `hidden_rows` are the numbers of hidden rows.
+    `cols` sets column formatting. `struck` lists the strikethrough styles as indexes into
+    `formats`. `settings` are extra workbook elements.
+    """
     numbers = range(1, len(sheets) + 1)
     listed = "".join(
         f'<sheet name="Sheet {n}" sheetId="{n}" r:id="r{n}" state="{"hidden" if n - 1 == hidden else "visible"}"/>'
@@ -69,7 +74,7 @@ def workbook(
 
 
 def packed(parts: dict[str, str | bytes]) -> bytes:
-    """A zip file with these parts."""
+    """Return a zip file with these parts."""
     file = BytesIO()
     with ZipFile(file, "w", ZIP_DEFLATED) as archive:
         for name, content in parts.items():
@@ -86,14 +91,17 @@ OFFICE = "urn:oasis:names:tc:opendocument:xmlns"
 
 
 def shown(value: object, text: str, kind: str = "float", more: str = "") -> str:
-    """One cell of an ods file, which says both what it holds and what it shows."""
+    """Return an ods cell, which has both a stored value and displayed text."""
     name = "date-value" if kind == "date" else "value"
     return f'<table:table-cell office:value-type="{kind}" office:{name}="{value}" {more}><text:p>{escape(text)}</text:p></table:table-cell>'
 
 
 def open_document(*sheets: Sequence[Sequence[object]], rows: str = "", columns: str = "") -> bytes:
-    """An ods file with sheets of rows of cells, each a text or what `shown` made. The style "struck" has a line through the text, "unseen" hides
-    a sheet; `rows` are attributes of every row, `columns` are elements before them."""
+    """Return an ods file from sheets of rows. Each cell is text or a result of `shown`.
+
+    The style "struck" is strikethrough, and "unseen" hides a sheet. `rows` are attributes for every
+    row, and `columns` are elements that precede the rows.
+    """
 
     def written(value: object) -> str:
         text = str(value)
