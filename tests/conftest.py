@@ -1,4 +1,6 @@
-"""What every test may use, and the last check of a session: that no file was imported under two names."""
+"""Shared fixtures and hooks, including a final check that no module was imported under two
+names.
+"""
 
 import gc
 import logging
@@ -34,13 +36,16 @@ USUAL_PROCESSORS = tuple(structlog.get_config()["processors"])
 settings.register_profile(
     "ours", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-settings.load_profile("ours")  # the same examples in every run, however busy the machine is
+settings.load_profile("ours")  # use the same examples in every run, regardless of machine load
 imported_constants = providers._get_local_constants
 
 
 def constants_to_draw() -> Constants:
-    """Hypothesis also draws constants out of those of our modules that are imported by then, so its examples would change with the order of
-    tests. Only a run that asks for new examples gets them."""
+    """Return no constants unless the run asks for new examples.
+
+    Hypothesis draws constants from the project modules that have been imported so far, which would
+    make its examples depend on test order.
+    """
     return Constants() if settings().derandomize else imported_constants()
 
 
@@ -49,8 +54,9 @@ providers._get_local_constants = constants_to_draw
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Modules and thousands of tests stay until the end, so no garbage collection walks through them: a third of the time of collecting, and
-    some of each test's."""
+    """Keep the garbage collector from scanning modules and collected tests, which live until the
+    session ends. This saves a third of the collection time and some time in each test.
+    """
     gc.disable()
     try:
         return (yield)
@@ -60,7 +66,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def rank(item: pytest.Item) -> int:
-    """Return 0 for an ordinary test, 1 for a campaign, 2 for one that is marked `campaign(long=True)`."""
+    """Return 0 for an ordinary test, 1 for a campaign, and 2 for a test marked
+    `campaign(long=True)`.
+    """
     return max(
         (1 + mark.kwargs.get("long", 0) for mark in item.iter_markers("campaign")), default=0
     )
@@ -68,21 +76,25 @@ def rank(item: pytest.Item) -> int:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put campaigns behind all other tests, and the long ones last."""
+    """Run campaigns after all other tests, with the long campaigns last."""
     items.sort(key=rank)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Quieten the logs, and leave a campaign out once the time that `./scripts/test` gives them is over. Whoever calls pytest himself gets
-    them all."""
+    """Silence the logs, and skip a campaign if the time budget set by `./scripts/test` is used up.
+    Running pytest directly runs all campaigns.
+    """
     quiet_logs()
     if rank(item) and time.time() > float(os.environ.get("TALLYSTICK_CAMPAIGNS_UNTIL", "inf")):
         pytest.skip(f"{item.path.name}: the time for campaigns is over, --minutes gives more")
 
 
 def quiet_logs() -> None:
-    """Let nodes that run inside the tests' process print nothing, whatever an earlier test has set; a test of the logs captures or
-    configures them itself. This is no fixture, since those of a module would start their nodes before it."""
+    """Silence the logs of in-process nodes, regardless of what an earlier test configured.
+
+    Logging tests capture or configure logs themselves. This is not a fixture, because module-scoped
+    fixtures would start their nodes before it ran.
+    """
     structlog.configure(
         processors=[*USUAL_PROCESSORS],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
@@ -91,7 +103,9 @@ def quiet_logs() -> None:
 
 
 def _shape(app: typer.Typer) -> tuple[Any, ...]:
-    """Return what tells one tree of commands from another: its names, its functions, and which of its groups show help."""
+    """Return a cache key for a command tree: its names, its callbacks, and which groups show
+    help.
+    """
     return (
         app.registered_callback and app.registered_callback.callback,
         frozenset((each.name, each.callback) for each in app.registered_commands),
@@ -102,7 +116,9 @@ def _shape(app: typer.Typer) -> tuple[Any, ...]:
 
 @pytest.fixture(scope="session", autouse=True)
 def commands_built_once() -> Iterator[None]:
-    """Typer's runner builds the whole tree of commands for each call, which takes ten times as long as most commands do."""
+    """Cache Typer's command tree. Its test runner rebuilds the tree on every call, which takes ten
+    times as long as most commands.
+    """
     built: dict[tuple[Any, ...], Any] = {}
 
     def command_of(app: typer.Typer) -> Any:
@@ -117,7 +133,9 @@ def commands_built_once() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def shared_vectors() -> Path:
-    """The folder of published test vectors beside the checkout; tests that need it skip where it is absent."""
+    """Return the directory of published test vectors next to the checkout, or skip the test if it
+    is missing.
+    """
     folder = ROOT.parent / "shared" / "vectors"
     if not folder.is_dir():
         pytest.skip(f"no published vectors at {folder}")
@@ -125,7 +143,9 @@ def shared_vectors() -> Path:
 
 
 def bare_imports() -> list[str]:
-    """Modules of ours that were imported without `tallystick.`: their classes exist twice."""
+    """Return the project modules that were imported without the `tallystick.` prefix, which
+    duplicates their classes.
+    """
     return sorted(name for name in sys.modules if name.split(".")[0] in BARE_NAMES)
 
 

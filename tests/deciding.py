@@ -1,4 +1,6 @@
-"""What a decision says of its payment besides the digest."""
+"""Test helper for the payment fields that a reviewer's decision repeats in addition to the
+digest.
+"""
 
 from typing import Any
 
@@ -6,5 +8,5 @@ from tallystick.network.wire.transactions import Decide, Payment
 
 
 def money_of(payment: Payment | Decide) -> dict[str, Any]:
-    """Its payee, asset and amount, as fields of a `Decide`."""
+    """Return the payment's payee, asset and amount as keyword arguments for `Decide`."""
     return {name: getattr(payment, name) for name in ("creditor", "asset", "amount_minor")}

@@ -1,4 +1,6 @@
-"""A token issuer over TLS, as small as it can be: discovery, keys, and what a test wants it to say instead."""
+"""A minimal identity provider over TLS. It serves discovery and keys, and tests can override its
+responses.
+"""
 
 import asyncio
 import json
@@ -21,25 +23,29 @@ def rsa(kid: str) -> RSAKey:
 
 @dataclass
 class FakeIssuer:
-    """It signs RS256, as Keycloak does. `answer`: what it says at an address instead."""
+    """A fake identity provider that signs with RS256, like Keycloak. `answer` overrides the
+    response for a path.
+    """
 
     authority: Path
     url: str = ""
     keys: list[RSAKey] = field(default_factory=lambda: [rsa("first")])
-    """Published; the last one signs."""
+    """The published keys. The last one signs tokens."""
     asked: list[str] = field(default_factory=list)
-    """Paths, in order."""
+    """The requested paths, in order."""
     forms: list[dict[str, str]] = field(default_factory=list)
     authorizations: list[str] = field(default_factory=list)
-    """The header of each form; empty without one."""
+    """The Authorization header of each submitted form, or an empty string if it had none."""
     offers: dict[str, object] = field(default_factory=dict)
-    """What its discovery document says beside the addresses."""
+    """Fields of the discovery document other than the endpoint URLs."""
     answer: dict[str, Callable[[], web.Response | Awaitable[web.Response]]] = field(
         default_factory=dict
     )
 
     def token(self, **claims: object) -> str:
-        """A token as Keycloak writes it; claims given replace or (None) remove those of a good one."""
+        """Return a valid token in Keycloak's format. `claims` override the defaults, and None
+        removes a claim.
+        """
         full = {
             "iss": self.url,
             "sub": "974c1935",
@@ -54,7 +60,7 @@ class FakeIssuer:
         )
 
     def entry(self, *lines: str, name: str = "bank-b", participant: object = 2) -> str:
-        """Its table in the list of issuers."""
+        """Return the TOML table that configures this identity provider."""
         return "\n".join(
             (
                 "[[issuer]]",
@@ -98,7 +104,7 @@ class FakeIssuer:
 
 @asynccontextmanager
 async def issuing(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
-    """An issuer that answers until the end of the block."""
+    """Run a fake identity provider for the duration of the context."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(folder / "issuer-authority.crt")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -119,7 +125,7 @@ async def issuing(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
 
 @contextmanager
 def issuing_beside(folder: Path) -> Iterator[FakeIssuer]:
-    """The same in a thread of its own, for tests without a loop."""
+    """Run a fake identity provider in a separate thread, for tests without an event loop."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()

@@ -1,4 +1,6 @@
-"""More of the same: the first cases in every run, all of them with `./scripts/test --all`."""
+"""Helpers that run the first few cases of a parametrized test by default, and all cases with
+`./scripts/test --all`.
+"""
 
 from collections.abc import Iterable
 from typing import Any
@@ -7,7 +9,9 @@ import pytest
 
 
 def first_of(cases: Iterable[Any], quick: int) -> list[Any]:
-    """What `parametrize` takes: the cases after the first `quick` are campaigns."""
+    """Return parameters for `parametrize`, with all cases after the first `quick` marked as
+    campaigns.
+    """
     return [
         pytest.param(
             *(case if isinstance(case, tuple) else (case,)),
@@ -18,5 +22,5 @@ def first_of(cases: Iterable[Any], quick: int) -> list[Any]:
 
 
 def long(case: Any) -> Any:
-    """What `parametrize` takes: a case that `./scripts/test --long` runs, and `--all` leaves out."""
+    """Return a parameter for `parametrize` that `./scripts/test --long` runs and `--all` skips."""
     return pytest.param(case, marks=pytest.mark.campaign(long=True))

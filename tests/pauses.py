@@ -1,4 +1,6 @@
-"""A clock that leaves out pauses of the machine, for tests whose client and servers all run in this process and have short time limits."""
+"""A clock that ignores machine pauses, for tests with short timeouts whose client and servers all
+run in this process.
+"""
 
 import threading
 import time
@@ -11,15 +13,19 @@ import pytest
 
 BEAT_S: Final = 0.01
 GAP_S_MAX: Final = 0.03
-"""What counts of the time between two beats. The rest was a pause, in which no server of this process could have answered."""
+"""The maximum time counted between two heartbeats. Anything longer is a pause, during which no
+server in this process could have responded.
+"""
 
 
 class PauselessClock:
-    """Goes as the monotonic clock does while `beat` is called often, and stands still otherwise."""
+    """A clock that follows the monotonic clock while `beat` is called frequently, and stops
+    otherwise.
+    """
 
     def __init__(self) -> None:
         self._last = monotonic(), monotonic()
-        """The machine's time and this clock's at the last beat."""
+        """The monotonic time and this clock's time at the last heartbeat."""
 
     def __call__(self) -> float:
         return self._read()[1]
@@ -34,7 +40,9 @@ class PauselessClock:
 
 @contextmanager
 def without_pauses() -> Iterator[None]:
-    """Let `time.monotonic`, and with it asyncio's time limits, count no time in which this process stood still."""
+    """Patch `time.monotonic`, and therefore asyncio's timeouts, to exclude time during which this
+    process was paused.
+    """
     clock, ended = PauselessClock(), threading.Event()
 
     def beat() -> None:

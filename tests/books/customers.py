@@ -1,4 +1,4 @@
-"""Books with two customers, for the tests of erasure, separation and backup."""
+"""A books database with two customers, for tests of erasure, separation and backup."""
 
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.visibility import Viewer
@@ -10,7 +10,9 @@ BANK = Viewer("token:alder", participant=ALDER)
 
 
 async def two_customers(database, vault):
-    """Return the books, Erika and Max. They have paid each other, and her account is empty."""
+    """Return the books and the customers Erika and Max. They have paid each other, and Erika's
+    account is empty.
+    """
     town = Town()
     erika, max_ = town.open(ALDER), town.open(ALDER)
     town.seal(town.issues(erika, 100_00), town.issues(max_, 50_00))

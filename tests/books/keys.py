@@ -1,4 +1,4 @@
-"""Keys of people for tests: a file of their own."""
+"""Test helpers that create a database of data subjects' keys in a separate file."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from tallystick.services.personal_data.vault import Vault
 
 
 def new_vault(folder: Path) -> Vault:
-    """A vault with new keys, in a file of this folder."""
+    """Return a vault with new keys, stored in a file in `folder`."""
     vault = Vault(open_keys("sqlite:///people-keys.sqlite", folder))
     vault.begin()
     return vault
@@ -44,7 +44,7 @@ def write_format_1(keys, secret: bytes, people, marks, names=(), holds=()) -> No
 
 
 def share_one_key(vault: Vault, *marks: str) -> None:
-    """Give these marks a single id and key, as format 1 did for the marks of one person."""
+    """Give these marks a single id and key, as format 1 did for all marks of one data subject."""
     first, cipher = vault.person(marks[0]), vault.mark_cipher
     rows = [person_keys.mark_row(cipher, mark, first) for mark in marks[1:]]
     vault.keys.write(lambda connection: connection.execute(insert(person_keys.MARKS), rows))

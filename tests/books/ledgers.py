@@ -1,13 +1,14 @@
-"""Real ledgers without processes, for every test of the books: signed transactions, executed by the core's own ledger, certified with the
-members' keys.
+"""Builds real ledgers in memory for tests of the books service.
+
+Transactions are signed, executed by the core's ledger, and certified with the validators' keys.
 
     town = Town()
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(town.issues(alice, 100_00))
     town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))      # the second one is rejected
 
-or, ready made: `everyday()`, where each outcome that banks know happens once, and `random_town(seed, …)`. `filled_books(database, town)`
-writes all of it.
+Two ready-made networks exist: `everyday()`, in which each outcome that banks encounter occurs once,
+and `random_town(seed, …)`. `filled_books(database, town)` loads a network into a database.
 """
 
 from dataclasses import dataclass, field
@@ -65,16 +66,20 @@ from tests.sim.crypto import Purse, VoteKeys, spend_public
 START_MS: Final = 1_767_600_000_000
 """Monday, 5 January 2026, 08:00 UTC."""
 CENTRAL, ALDER, BIRCH, CEDAR = (ParticipantId(bank) for bank in (1, 2, 2**32 - 3, 4))
-"""The banks. The central bank issues every asset. A bank's root account has the key of its number. One number is as large as they may be:
-PostgreSQL's usual integers do not hold it."""
+"""The banks. The central bank issues every asset, and each root account uses the key with its
+bank's number. One bank number is near the maximum, which PostgreSQL's ordinary integers cannot
+hold.
+"""
 CAP_MINOR, ROLLING_MINOR = 5_000_00, 20_000_00
-"""Of the customers' tier 2: per payment, and in 24 hours. Root accounts may send as much as there is."""
+"""The per-payment and 24-hour limits of tier 2 customers. Root accounts can send up to the whole
+supply.
+"""
 SUPPLY_CAP_MINOR: Final = 10**15
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Somebody with an account and its key."""
+    """An account holder, with their account, bank and key."""
 
     account: AccountId
     bank: ParticipantId
@@ -83,7 +88,9 @@ class Holder:
 
 @cache
 def town_genesis() -> Genesis:
-    """Four banks with a member each, four assets: two and no decimal places, a name with characters that pages must escape."""
+    """Return a genesis document with four banks, one validator each, and four assets with two or no
+    decimal places. One bank name needs HTML escaping.
+    """
     keys = VoteKeys(4, real=True)
     names = ("Central Bank", "Alder Bank", "Birch & Sons <Bank>", "Cedar Bank")
     banks = tuple(zip((CENTRAL, ALDER, BIRCH, CEDAR), names, strict=True))
@@ -109,7 +116,8 @@ def town_genesis() -> Genesis:
         rules=tuple(
             RuleEntry(rule, 1, code, tier, limit_minor if tier == 2 else SUPPLY_CAP_MINOR)
             for rule, limit_minor in ((1, CAP_MINOR), (4, ROLLING_MINOR))
-            for code in ("EUR", "JPY", "USD")  # none for CHF: whoever pays in it gets MISSING_RULE
+            # CHF has no limits, so paying in it gives MISSING_RULE
+            for code in ("EUR", "JPY", "USD")
             for tier in (2, 3)
         ),
     )
@@ -117,19 +125,19 @@ def town_genesis() -> Genesis:
 
 @dataclass
 class Town:
-    """A network that agrees at once."""
+    """An in-memory network that finalises each block immediately."""
 
     genesis: Genesis = field(default_factory=town_genesis)
     now_ms: int = START_MS
-    """Add to it to let time pass."""
+    """The current time. Increase it to let time pass."""
     blocks: list[Block] = field(default_factory=list)
-    """1 … n."""
+    """The blocks at heights 1 to n."""
     records: list[BlockRecord] = field(default_factory=list)
-    """The same as nodes store them, with certificates."""
+    """The blocks as nodes store them, with quorum certificates."""
     changed: list[dict[bytes, Account]] = field(default_factory=list)
-    """The accounts that each block changed, as the contracts left them."""
+    """The accounts that each block changed, in their state after that block."""
     asked: dict[bytes, Payment] = field(default_factory=dict)
-    """What `may_wait` has made, by digest."""
+    """The payments created by `may_wait`, by digest."""
 
     def __post_init__(self) -> None:
         self.ledger = Ledger(self.genesis, MemoryStore())
@@ -138,10 +146,12 @@ class Town:
         self._checker = BodyChecker(self.genesis)
         self._count = 0
 
-    # -- blocks --------------------------------------------------------------------------------------------------------
+    # -- blocks ------------------------------------------------------------------------------------
 
     def seal(self, *raws: bytes) -> list[Outcome]:
-        """Order these transactions in one block, half a second after the last one, and certify it. Their outcomes."""
+        """Order these transactions in one block, half a second after the previous one. Certify the
+        block and return the outcomes.
+        """
         self.now_ms += 500
         bodies = [self._checked(raw) for raw in raws]
         ledger = self.ledger
@@ -168,7 +178,9 @@ class Town:
         return [OUTCOME.decode(leaf) for leaf in record.outcomes]
 
     def raise_level(self, level: int = 2) -> None:
-        """Order a raise for which all members are ready. From the next block on, limits can be changed (2), and payments wait (3)."""
+        """Order a protocol upgrade for which all validators are ready. From the next block, level 2
+        allows limit changes and level 3 allows held payments.
+        """
         chain, meaning = self.ledger.chain, level_digest(LEVELS[level])
         until_ms = self.now_ms + 60_000
         said = ready_message(chain, 0, level, meaning, until_ms)
@@ -182,14 +194,14 @@ class Town:
         assert outcome.status == 1
 
     def changes(self, **lists: tuple[Any, ...]) -> bytes:
-        """A change by the central bank, which governs."""
+        """Return a `Change` transaction signed by the central bank, which is the governor."""
         empty: dict[str, tuple[Any, ...]] = {"limits": (), "tiers": (), "assets": (), "roles": ()}
         return self.purse.sign(
             Change(**self._common(self.root(CENTRAL)), **(empty | lists)), CENTRAL
         )
 
     def limits(self) -> tuple[Limit, ...]:
-        """As the ledger's record has them."""
+        """The AML limits in the ledger's state."""
         return limits_in(self.ledger.state.record(RULES_KEY))
 
     def _checked(self, raw: bytes) -> CheckedBody:
@@ -207,24 +219,24 @@ class Town:
         ]
         return Certificate(Phase.COMMIT, *position, link, parent, tuple(votes))
 
-    # -- people --------------------------------------------------------------------------------------------------------
+    # -- account holders ---------------------------------------------------------------------------
 
     def root(self, bank: ParticipantId) -> Holder:
-        """A bank's own account."""
+        """Return a bank's root account."""
         return Holder(account_id(self.ledger.chain, bank, 0), bank, bank)
 
     def open(self, bank: ParticipantId, tier: int = 2) -> Holder:
-        """A new customer, whose account one more block has opened."""
+        """Open a customer account in a new block, and return its holder."""
         key = 100 + self._count
         (outcome,) = self.seal(self.opens(bank, key, tier))
         return Holder(AccountId(outcome.opened), bank, key)
 
     def balance(self, holder: Holder, asset: str = "USD") -> int:
-        """As the contracts have it now."""
+        """Return the holder's current balance on the ledger."""
         account = self.ledger.account(holder.account)
         return 0 if account is None else account.balance(asset)
 
-    # -- transactions, signed and encoded ------------------------------------------------------------------------------
+    # -- transactions, signed and encoded ----------------------------------------------------------
 
     def opens(self, bank: ParticipantId, key: int, tier: int = 2) -> bytes:
         common = self._common(self.root(bank))
@@ -262,7 +274,9 @@ class Town:
     def may_wait(
         self, payer: Holder, payee: Holder, amount_minor: int, asset: str = "USD", for_ms: int = 0
     ) -> bytes:
-        """A payment that waits for a person if a rule asks for one, for an hour or for so long."""
+        """Return a payment that is held for review if a rule requires it. It is valid for `for_ms`,
+        or an hour by default.
+        """
         common = self._common(payer)
         if for_ms:
             common["valid_until_ms"] = self.now_ms + for_ms
@@ -278,7 +292,7 @@ class Town:
         return self.purse.sign(draft, payer.key)
 
     def decides(self, officer: Holder, payment: bytes, ruling: Ruling) -> bytes:
-        """What somebody decides about a payment that waits; `payment`: its digest."""
+        """Return a reviewer's decision on the held payment whose digest is `payment`."""
         draft = Decide(
             **self._common(officer),
             payment=payment,
@@ -307,21 +321,27 @@ class Town:
 
 @dataclass(frozen=True, slots=True)
 class Everyday:
-    """`everyday()`: the town, who lives in it, and which outcome stands where."""
+    """The result of `everyday()`: the network, its customers, and the position of each kind of
+    outcome.
+    """
 
     town: Town
     alice: Holder
-    """Customer of Alder Bank; she makes every mistake."""
+    """A customer of Alder Bank who makes every kind of mistake."""
     bob: Holder
-    """Customer of Birch & Sons."""
+    """A customer of Birch & Sons."""
     carol: Holder
-    """Customer of Cedar Bank, without any payment."""
+    """A customer of Cedar Bank who has no payments."""
     places: dict[str, tuple[int, int]]
-    """SETTLED, or the code of a reason → (height, index) of the last payment that ended so."""
+    """Maps SETTLED or a reason code to the (height, index) of the last payment with that
+    outcome.
+    """
 
 
 def everyday() -> Everyday:
-    """Payments that settle, and one for each reason that customers and banks meet."""
+    """Return a network with settled payments, and one rejected payment for each reason that
+    customers and banks encounter.
+    """
     town = Town()
     alice, bob, carol = (town.open(bank) for bank in (ALDER, BIRCH, CEDAR))
     nobody, central = b"\x99" * 20, town.root(CENTRAL)
@@ -366,8 +386,13 @@ def _place(outcomes: list[Outcome]) -> tuple[int, int]:
 def random_town(
     seed: int, blocks: int = 20, payments: int = 20, customers: int = 12, pause_ms: int = 0
 ) -> Town:
-    """`blocks` blocks with up to `payments` payments each between `customers` customers; about one in ten fails, for many reasons. The
-    first customer is busy: he is on one side of half of them. `pause_ms`: between two blocks, on average, beside the usual half second."""
+    """Return a network with `blocks` blocks, each with up to `payments` random payments among
+    `customers` customers.
+
+    About one payment in ten is rejected, for various reasons. The first customer is a party to half
+    of the payments. `pause_ms` is the average extra time between blocks, in addition to the usual
+    half second.
+    """
     draw, town = Random(seed), Town()
     people = [town.open(draw.choice((ALDER, BIRCH, CEDAR))) for _ in range(customers)]
     codes = ("EUR", "JPY", "USD")
@@ -379,7 +404,7 @@ def random_town(
 
 
 def _anything(draw: Random, town: Town, people: list[Holder]) -> bytes:
-    """One payment as customers make them."""
+    """Return a random customer payment."""
     payer, payee = draw.sample(people, 2)
     if draw.random() < 0.4:
         payer, payee = draw.sample((people[0], payee if payee != people[0] else payer), 2)
@@ -404,8 +429,10 @@ def _anything(draw: Random, town: Town, people: list[Holder]) -> bytes:
 
 
 async def filled_books(database: Database, town: Town, vault: Vault | None = None) -> Books:
-    """The books of a town, in an empty database, with the records that receipts and a rebuild need."""
-    from tests.books.runs import runs_of  # it needs `Town` itself
+    """Load a test network's ledger into an empty books database, with the records that receipts and
+    rebuilds need.
+    """
+    from tests.books.runs import runs_of  # avoids a circular import of `Town`
 
     await database.write(migrate)
     await database.write(begin_books, town.genesis)

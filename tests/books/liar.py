@@ -1,4 +1,4 @@
-"""Books that lie: a server with the key of genuine ones in front of them, which changes what they answer.
+"""A proxy that has the books service's TLS key and falsifies its responses.
 
 with Liar(url, certificate, key) as liar:
     liar.lie = lambda path, asked, told: told | {"amount_minor": "99999900"}
@@ -17,7 +17,7 @@ import msgspec
 from aiohttp import web
 
 Lie = Callable[[str, Any, Any], Any]
-"""(path, what was asked, the JSON document of the true answer or event) → what is told instead."""
+"""Maps (path, request, genuine JSON response or event) to the falsified document."""
 PASSED_ON = ("Authorization", "Content-Type", "Accept", "Last-Event-ID")
 
 
@@ -26,15 +26,19 @@ def truth(path: str, asked: Any, told: Any) -> Any:
 
 
 class Liar:
-    """Runs on a thread of its own from `with` on."""
+    """A proxy that falsifies the books service's responses. It runs in a separate thread while its
+    context is open.
+    """
 
     def __init__(self, url: str, certificate: Path, key: Path) -> None:
         self.lie: Lie = truth
         self.faults: list[Exception] = []
-        """Of lies themselves: without them a test would take a broken lie for one that was found out."""
+        """Exceptions raised by the `lie` function. They keep a test from mistaking a broken lie for
+        a detected one.
+        """
         self._url = url
         self._trust = ssl.create_default_context(cafile=certificate)
-        self._trust.check_hostname = False  # this one certificate is enough
+        self._trust.check_hostname = False  # trusting this one certificate is enough
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.load_cert_chain(certificate, key)
         self._loop = asyncio.new_event_loop()
@@ -107,7 +111,7 @@ class Liar:
 
 
 def other(value: Any) -> Any:
-    """Something else of the same kind, as a liar would choose it."""
+    """Return a different, plausible value of the same type."""
     match value:
         case bool():
             return not value
@@ -127,7 +131,9 @@ def other(value: Any) -> Any:
 
 
 def lies_about(document: dict[str, Any], path: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
-    """The path of each single value in a document, of lists those of the first member."""
+    """Return the path of every scalar in a document. For lists, only the first element is
+    included.
+    """
     found = []
     for name, value in document.items():
         inner = value[0] if isinstance(value, list) and value else value
@@ -139,7 +145,7 @@ def lies_about(document: dict[str, Any], path: tuple[str, ...] = ()) -> list[tup
 
 
 def changed(document: Any, path: tuple[str, ...]) -> Any:
-    """The document with another value at this path."""
+    """Return the document with a different value at `path`."""
     if not path:
         return other(document)
     if isinstance(document, list):

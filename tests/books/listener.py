@@ -1,4 +1,4 @@
-"""Somebody who listens to a stream of the books, as a browser's EventSource reads it."""
+"""A test client that reads the books service's event stream like a browser's EventSource."""
 
 import http.client
 import json
@@ -10,7 +10,7 @@ from tests.security.edge import Edge
 
 @dataclass
 class Event:
-    """One block of lines."""
+    """One server-sent event."""
 
     id: str | None = None
     kind: str = "message"
@@ -22,7 +22,7 @@ class Event:
 
 
 class Listener:
-    """One open stream; a context manager."""
+    """An open event stream, used as a context manager."""
 
     def __init__(
         self, edge: Edge, path: str, token: str, last_event_id: str = "", timeout_s: float = 20.0
@@ -38,7 +38,7 @@ class Listener:
         self.last_event_id = last_event_id
 
     def next(self) -> Event | None:
-        """The next block, with or without data. None: the stream has ended."""
+        """Return the next event, with or without data, or None if the stream has ended."""
         event, empty = Event(), True
         while line := self.answer.readline().decode().rstrip("\n"):
             empty = False
@@ -53,7 +53,7 @@ class Listener:
         return None if empty else event
 
     def tell(self) -> Event | None:
-        """The next one that tells something."""
+        """Return the next event that is not a position update."""
         while (event := self.next()) is not None and event.kind == "position":
             pass
         return event

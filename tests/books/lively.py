@@ -1,4 +1,6 @@
-"""A town for statements: two weeks in which payments settle, are rejected, wait, are let go, denied, taken back, and lapse, on some of the days."""
+"""A test network for statements, with two weeks of payments that are settled, rejected, held,
+released, denied, cancelled or expired. Some days have no payments.
+"""
 
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
@@ -16,19 +18,19 @@ from tests.books.waiting import people_decide
 
 @dataclass
 class Lively:
-    """A town with payments on some of its days, and what was really booked."""
+    """A test network with payments on some days, and the bookings that they caused."""
 
     town: Town
     alice: Holder
-    """Customer of Alder Bank, as two of the others."""
+    """A customer of Alder Bank, like two of the other customers."""
     people: list[Holder]
     booked: list[tuple[int, bytes, str, int]] = field(default_factory=list)
-    """Time, account, asset, and by how much its booked balance changed."""
+    """The bookings, as (time, account, asset, change in booked balance)."""
     asked: dict[bytes, tuple[Holder, Holder, int]] = field(default_factory=dict)
-    """Payments that wait, by digest."""
+    """The held payments, by digest."""
 
     def seal(self, *payments: tuple[Holder | None, Holder, int, str, bytes]) -> None:
-        """Order payments, and note what they book, now or when the ones that wait end."""
+        """Order payments and record their bookings. Held payments are booked when they end."""
         outcomes = self.town.seal(*(raw for *_, raw in payments))
         for (payer, payee, minor, asset, _), outcome in zip(payments, outcomes, strict=False):
             if outcome.status == Status.HELD and payer is not None:
@@ -51,7 +53,9 @@ class Lively:
 
 @cache
 def lively(seed: int = 11, blocks: int = 24) -> Lively:
-    """Two weeks in which payments settle, are rejected, wait, are let go, denied, taken back, and lapse."""
+    """Return a network with two weeks of payments that are settled, rejected, held, released,
+    denied, cancelled or expired.
+    """
     draw, town = Random(seed), Town(replace(town_genesis(), governor=CENTRAL))
     people = [town.open(bank) for bank in (ALDER, ALDER, ALDER, BIRCH)]
     found = Lively(town, people[0], people)
@@ -67,7 +71,7 @@ def lively(seed: int = 11, blocks: int = 24) -> Lively:
     officers = {ALDER: town.root(ALDER), BIRCH: town.root(BIRCH)}
     for _ in range(blocks):
         town.now_ms += draw.choice((0, 60_000, 3_600_000, 9 * 3_600_000, 40 * 3_600_000))
-        found.seal()  # what has lapsed meanwhile
+        found.seal()  # expire the overdue held payments
         payments = []
         for _ in range(draw.randint(0, 9)):
             payer, payee = draw.sample(people, 2)
@@ -78,7 +82,7 @@ def lively(seed: int = 11, blocks: int = 24) -> Lively:
                 payments.append((payer, payee, minor, "USD", raw))
             else:
                 if draw.random() < 0.1:
-                    minor = CAP_MINOR + 1  # which is rejected
+                    minor = CAP_MINOR + 1  # above the limit, so it is rejected
                 payments.append((payer, payee, minor, asset, town.pays(payer, payee, minor, asset)))
         found.seal(*payments)
         for digest, (payer, payee, _) in list(found.asked.items()):
@@ -96,11 +100,11 @@ def day_of(time_ms: int, zone: ZoneInfo) -> date:
 
 
 def open_day(zone: ZoneInfo) -> date:
-    """The day that is not over in the books."""
+    """Return the day of the last block, which is not yet closed in the books."""
     return day_of(lively().town.blocks[-1].header.time_ms, zone)
 
 
 def closed_days(zone: ZoneInfo) -> list[date]:
-    """All days from the first block's on that are over."""
+    """Return all closed days, starting with the day of the first block."""
     first = day_of(lively().town.blocks[0].header.time_ms, zone)
     return [first + timedelta(days=n) for n in range((open_day(zone) - first).days)]

@@ -1,4 +1,6 @@
-"""A town in which a fraud model has noticed payments. No service runs: its rows are written here."""
+"""A test network with fraud alerts. No fraud service runs; this module writes its database rows
+directly.
+"""
 
 from dataclasses import dataclass
 
@@ -37,24 +39,30 @@ SCORES = {
     "waits": 9_312,
     "waits, low": 1_200,
 }
-"""By payment, in ledger order. From 7,500 on a score is high."""
+"""The fraud score of each payment, in ledger order. Scores of 7,500 and above are high."""
 
 
 @dataclass(frozen=True, slots=True)
 class NoticedTown:
-    """Alice and Carol are Alder Bank's customers, Bob is Birch Bank's. Alice pays Bob unless a payment's name says otherwise; "at home", Carol."""
+    """A test network with fraud alerts.
+
+    Alice and Carol are customers of Alder Bank, and Bob is a customer of Birch Bank. Alice pays Bob
+    unless the payment's name says otherwise; in "at home" she pays Carol.
+    """
 
     town: Town
     alice: Holder
     bob: Holder
     outcomes: dict[str, Outcome]
-    """Of `SCORES`; and "ordinary", which has no notice, and "settled later", the end of "let go"."""
+    """The outcomes of the payments in `SCORES`, plus "ordinary", which has no alert, and "settled
+    later", the final outcome of "let go".
+    """
 
     def place(self, name: str) -> Place:
         return Place(self.outcomes[name].height, self.outcomes[name].index)
 
     def write_notices(self, connection: Connection) -> None:
-        """Leave the notices of `SCORES`, no verdict, and no word of the service on itself."""
+        """Write the alerts for `SCORES`, and delete all dispositions and health reports."""
         for table in (NOTICES, VERDICTS, VERDICT_HISTORY, HEALTH):
             connection.execute(delete(table))
         rows = [
@@ -71,7 +79,9 @@ class NoticedTown:
         connection.execute(insert(NOTICES), rows)
 
     def write_health(self, connection: Connection, ago_ms: int = 0, **changed: object) -> None:
-        """Leave the word of a service that is well, but for what is changed."""
+        """Write the health report of a healthy fraud service, with `changed` overriding its
+        fields.
+        """
         well = Health(self.town.blocks[-1].header.height, MODEL.hex(), True, 1_000, 9, False)
         health = msgspec.json.encode(replace(well, **changed))
         connection.execute(delete(HEALTH))
@@ -80,7 +90,7 @@ class NoticedTown:
 
 
 def noticed_town() -> NoticedTown:
-    """One payment, and a day later all others."""
+    """Return a network with one payment on the first day and all others a day later."""
     town = Town(replace(town_genesis(), governor=CENTRAL))
     alice, bob, carol = town.open(ALDER), town.open(BIRCH), town.open(ALDER)
     town.seal(town.issues(alice, 100_000_00))

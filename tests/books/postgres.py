@@ -1,7 +1,9 @@
-"""A PostgreSQL of the tests' own: a new cluster in a private folder, which speaks over a socket in that folder alone.
+"""A private PostgreSQL cluster for tests, created in a temporary directory and reachable only
+through a socket there.
 
-`url` gives an empty database in each kind of database, `server` the server itself, which a test may stop and start. Without Debian's
-binaries (`apt-get install postgresql`) tests that need them skip.
+The `url` fixture provides an empty database of each supported kind. `server` provides the server,
+which a test may stop and start. Tests that need it are skipped without Debian's binaries
+(`apt-get install postgresql`).
 """
 
 import os
@@ -30,14 +32,18 @@ fsync = off
 
 
 def binaries() -> Path | None:
-    """Where the newest server lies that this machine has; Debian keeps them off the PATH."""
+    """Return the directory of the newest installed PostgreSQL server, or None. Debian does not put
+    it on the PATH.
+    """
     found = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
     return max(found, key=lambda path: int(path.parts[4])).parent if found else None
 
 
 @dataclass
 class Server:
-    """One cluster. Root's runs as the user `postgres`, since a server refuses to run as root."""
+    """A PostgreSQL cluster. If the tests run as root, it runs as the user `postgres`, because the
+    server refuses to run as root.
+    """
 
     programs: Path
     folder: Path = field(default_factory=lambda: Path(mkdtemp(prefix="tallystick-postgres-")))
@@ -56,7 +62,7 @@ class Server:
         self.start()
 
     def start(self) -> None:
-        """Return once it answers."""
+        """Start the server and wait until it responds."""
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [self.programs / "postgres", "-D", self.folder / "data"],
@@ -73,7 +79,9 @@ class Server:
             time.sleep(0.02)
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> None:
-        """SIGINT: cut all connections and close in order. SIGQUIT: as if its machine had lost power, but for the disk."""
+        """Stop the server. SIGINT closes all connections and shuts down cleanly. SIGQUIT acts like
+        a power failure that leaves the disk intact.
+        """
         self._process.send_signal(how)
         self._process.wait()
 
@@ -82,11 +90,11 @@ class Server:
         shutil.rmtree(self.folder)
 
     def sql(self, statements: str, database: str = USER) -> str:
-        """What psql prints, one row a line."""
+        """Run SQL statements and return psql's output, one row per line."""
         return self._run("psql", "-h", str(self.folder), "-U", USER, "-d", database, "-qAtc", statements)  # fmt: skip
 
     def new_database(self) -> str:
-        """The URL of an empty one."""
+        """Create an empty database and return its URL."""
         self.databases += 1
         name = f"books_{self.databases}"
         self.sql(f"create database {name}")
@@ -108,7 +116,7 @@ class Server:
 
 @pytest.fixture(scope="session")
 def server() -> Iterator[Server]:
-    """One for all tests of a session: each has a database of its own in it."""
+    """Provide one PostgreSQL server for the whole session. Each test uses a separate database."""
     programs = binaries()
     if programs is None:
         pytest.skip("no PostgreSQL here: apt-get install postgresql")
@@ -119,7 +127,9 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """An empty database for the books, of each kind in turn. PostgreSQL's is dropped afterwards: hundreds of them would fill gigabytes."""
+    """Provide an empty books database of each kind in turn. PostgreSQL databases are dropped
+    afterwards, because hundreds would take gigabytes.
+    """
     if request.param == "sqlite":
         yield f"sqlite:///{tmp_path / 'books.sqlite'}"
         return

@@ -1,4 +1,4 @@
-"""`tallystick books run` as a process of its own, beside the nodes of a test's network."""
+"""Runs `tallystick books run` as a separate process alongside a test network's nodes."""
 
 import subprocess
 import sys
@@ -17,11 +17,15 @@ from tallystick.services.books.processes import open_books
 config = load_config(path := Path(sys.argv[1]))
 asyncio.run(follow(config, open_books(config, path), asyncio.Event()))
 """
-"""As `tallystick books follow`, but at usual priority: at its low one it would wait for other tests on this machine."""
+"""A script equivalent to `tallystick books follow` at normal priority. At its usual low priority,
+other tests would starve it.
+"""
 
 
 class BooksProcess:
-    """Runs from `with` on; the answering process may be stopped and started again."""
+    """A books service that runs while its context is open. The API process can be stopped and
+    restarted.
+    """
 
     def __init__(self, network: RunningNetwork) -> None:
         self.config = network.folder / "books" / "books.toml"
@@ -29,7 +33,7 @@ class BooksProcess:
         self._following: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
-        """Return once it answers."""
+        """Start the API process and wait until it responds."""
         self._answering = started(
             "books", "run", "--config", str(self.config), "--no-follow", "--json"
         )
@@ -37,7 +41,7 @@ class BooksProcess:
             self._following = subprocess.Popen([sys.executable, "-c", _FOLLOW, str(self.config)])
 
     def stop(self) -> None:
-        """As an operator does."""
+        """Stop the API process gracefully."""
         ended(self._answering)
 
     def __enter__(self) -> Self:
@@ -57,7 +61,9 @@ class BooksProcess:
 
 
 def started(*command: str) -> subprocess.Popen[str]:
-    """A `tallystick` process that has said its first line: it is ready then."""
+    """Start a `tallystick` process and wait for its first line of output, which signals that it is
+    ready.
+    """
     process = subprocess.Popen(
         [sys.executable, "-m", "tallystick", *command],
         stdout=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""What nodes answer about a ledger, without a node."""
+"""Builds a node's block range responses directly from a ledger."""
 
 from collections.abc import Iterator
 from typing import Protocol
@@ -11,19 +11,19 @@ from tallystick.node.core.sync.block_ranges import run_from
 
 
 class HasLedger(Protocol):
-    """A `Town`, or a replica."""
+    """An object with a ledger, such as a `Town` or a replica."""
 
     @property
     def ledger(self) -> Ledger: ...
 
 
 def given(town: HasLedger, first: int) -> GivenRun:
-    """A node's answer about the blocks from `first` on."""
+    """Return a node's response for the block range that starts at `first`."""
     return msgspec.msgpack.decode(run_from(town.ledger, first), type=GivenRun)
 
 
 def runs_of(town: HasLedger, first: int = 1) -> Iterator[bytes]:
-    """Every run from `first` on, encoded."""
+    """Yield every encoded block range, starting at `first`."""
     while first <= town.ledger.height:
         data = bytes(given(town, first).run)
         yield data

@@ -1,9 +1,9 @@
-"""A whole server of the books over real TLS on loopback, with a town's blocks in a real database behind it.
+"""Runs a complete books server over TLS on loopback, with a test ledger in a real database.
 
 with BooksStage(folder, everyday().town) as stage:
     stage.get("/v1/payments", stage.supervisor).document
     town.seal(town.pays(alice, bob, 1_00))
-    stage.take()  # and the books go on, as if a node had made a block
+    stage.take()  # index the new block, as if a node had served it
 """
 
 import asyncio
@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 
 class BooksStage:
-    """Starts the server in a thread of its own; a context manager."""
+    """A context manager that runs the books server in a separate thread."""
 
     def __init__(
         self,
@@ -96,28 +96,28 @@ class BooksStage:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self.app = make_books_app(self.parts, self.front)
-        """Pages may be added until the server starts."""
+        """The web application. Routes can be added until the server starts."""
         self.server = ApiServer(self.app, context, connections_max)
 
     def token(self, scope: str, participant: int | None = None, **claims: object) -> str:
-        """A good token for the town's network."""
+        """Return a valid access token for the test network."""
         return self.issuer.token(
             scope, participant, **{"aud": self.chain, "exp": self.clock.ms // 1000 + 3_600} | claims
         )
 
     def bank(self, holder: Holder) -> str:
-        """The token of a holder's bank."""
+        """Return an access token for the holder's bank."""
         return self.token("read:own", holder.bank)
 
     def customer(self, *holders: Holder) -> str:
-        """A token that is bound to these accounts."""
+        """Return an access token restricted to these accounts."""
         return self.token("read:accounts", accounts=[each.account.hex() for each in holders])
 
     def get(self, path: str, token: str | None, headers: Mapping[str, str] | None = None) -> Reply:
         return self.edge.call("GET", path, token=token, headers=headers)
 
     def take(self) -> None:
-        """The books take in what the town has sealed since the last time, checked as a node's answer is."""
+        """Index the blocks added since the last call, verifying them like a node's response."""
         runs = [self._checker.take(data) for data in runs_of(self.town, self._checker.height + 1)]
 
         def work(connection: Connection) -> None:
@@ -127,7 +127,7 @@ class BooksStage:
         self.run(self.database.write(work))
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """On the server's loop."""
+        """Run a coroutine on the server's event loop and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     def __enter__(self) -> Self:

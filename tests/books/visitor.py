@@ -1,4 +1,5 @@
-"""A person at the books' pages without a browser: he keeps cookies, sends forms, and reads the text of what comes back.
+"""A test client for the books service's web pages. It keeps cookies, submits forms and extracts
+page text without a browser.
 
 with PagesStage(folder, everyday().town) as stage:
     treasurer = Visitor(stage).signed_in(stage.bank(alice))
@@ -24,7 +25,7 @@ SECRET = b"the TLS key of these servers"
 
 
 class PagesStage(BooksStage):
-    """The books' server with its pages, in the town's own time zone."""
+    """The books server with its web pages, in the test network's time zone."""
 
     def __init__(
         self,
@@ -43,7 +44,7 @@ class PagesStage(BooksStage):
 
 @dataclass(frozen=True)
 class Seen:
-    """A page as it came."""
+    """The response to a page request."""
 
     status: int
     headers: Mapping[str, str]
@@ -51,25 +52,25 @@ class Seen:
 
     @property
     def text(self) -> str:
-        """What a reader sees: no tags, single blanks."""
+        """The page's visible text, with tags removed and whitespace collapsed."""
         bare = re.sub(r"<(script|style|head)\b.*?</\1>|<[^>]+>", " ", self.html, flags=re.DOTALL)
         return " ".join(unescape(bare).split())
 
     def links(self, beginning: str) -> list[str]:
-        """Where links lead to, of those that begin so."""
+        """Return the link targets that start with `beginning`."""
         found = (unescape(link) for link in re.findall(r'href="([^"]+)"', self.html))
         return [link for link in found if link.startswith(beginning)]
 
 
 @dataclass
 class Visitor:
-    """See the module."""
+    """A test user of the web pages, who keeps cookies and submits forms."""
 
     stage: BooksStage
     cookies: dict[str, str] = field(default_factory=dict)
 
     def signed_in(self, token: str) -> "Visitor":
-        """The same, with a session."""
+        """Sign in with `token` and return this visitor."""
         answer = self.send("/sign-in", token=token)
         assert answer.status == 303, answer.text
         return self
@@ -78,7 +79,7 @@ class Visitor:
         return self._call("GET", path, None, headers)
 
     def download(self, path: str, **headers: str) -> bytes:
-        """The bytes of a file."""
+        """Download a file and return its bytes."""
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         reply = self.stage.edge.call("GET", path, headers={"Cookie": cookies} | sent)
@@ -86,7 +87,7 @@ class Visitor:
         return reply.body
 
     def send(self, path: str, **fields: str) -> Seen:
-        """Opens the form's page, as browsers do, and sends the form with its mark."""
+        """Open the form's page as a browser would, then submit the form with its CSRF token."""
         page = self.open("/sign-in" if path == "/sign-in" else "/payments")
         mark = re.search(r'name="mark" value="(\w+)"', page.html)
         return self.post(path, {"mark": "" if mark is None else mark[1]} | fields)
@@ -96,7 +97,7 @@ class Visitor:
         return self._call("POST", path, urlencode(fields).encode(), kind)
 
     def upload(self, path: str, parts: Mapping[str, bytes]) -> Seen:
-        """Sends a form with a file in it."""
+        """Submit a form with a file upload."""
         body = b"".join(
             b'--cut\r\nContent-Disposition: form-data; name="%s"%s\r\n\r\n%s\r\n'
             % (name.encode(), b'; filename="token.jwt"' if name == "file" else b"", content)

@@ -1,6 +1,8 @@
-"""Millions of payments in minutes, to measure the books with: blocks of the right form and size that nobody executed or signed.
+"""Generates millions of payments in minutes, for benchmarks of the books service.
 
-Only `services.books.projection` takes them: their certificates, roots and signatures do not exist. Real ones come from `ledgers`.
+The blocks have a realistic format and size, but are neither executed nor signed. Only
+`services.books.projection` accepts them, because they have no valid certificates, roots or
+signatures. Use `ledgers` for real blocks.
 
     python -m tests.books.volumes sqlite:///big.sqlite 1000000
 """
@@ -29,9 +31,9 @@ from tests.books.ledgers import START_MS, town_genesis
 
 PER_BLOCK: Final = 500
 TOGETHER: Final = 20
-"""Blocks in one transaction."""
+"""The number of blocks per database transaction."""
 BUSY: Final = 0.6
-"""Share of the payments that have the first customer on one side."""
+"""The fraction of payments in which the first customer is the payer or the payee."""
 WITNESS: Final = (Witness(0, b"\x02" + bytes(range(32)), bytes(range(64))),)
 FINDINGS: Final = (
     Finding(1, 1, 0, 100, 500_000, 499_900),
@@ -40,7 +42,9 @@ FINDINGS: Final = (
 
 
 class Volume:
-    """Blocks one after the other: `customers` accounts are opened and funded, then they pay each other."""
+    """Generates consecutive blocks in which `customers` accounts are opened and funded, and then
+    pay each other.
+    """
 
     def __init__(self, genesis: Genesis, link: bytes, customers: int = 10_000) -> None:
         self._chain = chain_of(genesis_hash(genesis))
@@ -54,7 +58,7 @@ class Volume:
         self._root = account_id(self._chain, bank, 0)
 
     def blocks(self, payments: int) -> Iterator[Block]:
-        """All blocks, the last of which has the last of so many payments."""
+        """Yield blocks until `payments` payments have been generated."""
         every = self._customers
         for begin in range(0, len(every), PER_BLOCK):
             yield self._block([self._opens(each) for each in every[begin : begin + PER_BLOCK]])
@@ -101,7 +105,7 @@ class Volume:
 
 
 async def fill(url: str, payments: int) -> None:
-    """Fill an empty database, and print what a payment took."""
+    """Fill an empty database, and print the cost per payment."""
     genesis, database, writer = town_genesis(), open_database(url), BlockWriter()
     await database.write(begin_books, genesis)
     begun = await database.write(standing)

@@ -1,4 +1,6 @@
-"""A town of level 3, in which payments wait for a person: one is let go, one denied, one taken back, one lapses, one still waits."""
+"""A test network at protocol level 3 with five held payments: one released, one denied, one
+cancelled, one expired and one still held.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,26 +13,32 @@ from tallystick.network.wire.transactions import NewLimit, Ruling
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
 
 PEOPLE = 2
-"""The rule that says up to which amount people decide."""
+"""The number of the rule that sets the maximum amount for manual review."""
 
 
 @dataclass(frozen=True, slots=True)
 class WaitingTown:
-    """The town, who lives in it, and the first and the last outcome of each payment."""
+    """The test network, its account holders, and the first and last outcome of each held
+    payment.
+    """
 
     town: Town
     alice: Holder
-    """Customer of Alder Bank. Each of her payments is above her limit."""
+    """A customer of Alder Bank whose payments all exceed her limit."""
     bob: Holder
     officer: Holder
     """Alder Bank's root account."""
     began: dict[str, Outcome]
-    """By how it ended: released, denied, cancelled, lapsed; and one that waits."""
+    """The initial outcomes, keyed by how each payment ended (released, denied, cancelled, lapsed),
+    plus one that is still held.
+    """
     ended: dict[str, Outcome]
 
 
 def people_decide(town: Town, limit_minor: int = 10**9) -> None:
-    """Raise the town to level 3, where people decide about payments in USD of customers up to this amount."""
+    """Upgrade the network to protocol level 3, and allow manual review of customers' USD payments
+    up to `limit_minor`.
+    """
     town.raise_level(2)
     town.raise_level(3)
     (outcome,) = town.seal(town.changes(limits=(NewLimit(PEOPLE, "USD", 2, limit_minor, 0, ZERO),)))
@@ -38,7 +46,10 @@ def people_decide(town: Town, limit_minor: int = 10**9) -> None:
 
 
 def waiting_town(look: Callable[[Town], None] = lambda _: None) -> WaitingTown:
-    """Each end once, the last one by the clock. `look` is called before anything waits, while all does, and at the end."""
+    """Return a network in which one held payment ends in each way, the last by expiry.
+
+    `look` is called before any payment is held, while all are held, and at the end.
+    """
     town = Town(replace(town_genesis(), governor=CENTRAL))
     alice, bob = town.open(ALDER), town.open(BIRCH)
     officer = town.root(ALDER)

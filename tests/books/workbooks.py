@@ -1,4 +1,6 @@
-"""Reads the workbooks that the books write: with the reader of payment files, and with LibreOffice, which says what each cell is."""
+"""Reads the workbooks that the books service exports, using the payment file reader or LibreOffice,
+which reports each cell's type.
+"""
 
 import subprocess
 import xml.etree.ElementTree as ET
@@ -12,28 +14,32 @@ from tallystick.wallet.tabular.xlsx_reader import sheet_tables
 OFFICE = "{urn:oasis:names:tc:opendocument:xmlns:office:1.0}"
 TABLE = "{urn:oasis:names:tc:opendocument:xmlns:table:1.0}"
 GERMAN = "CSV:59,34,76,1,,1031,false,true"
-"""What LibreOffice offers a German for a file with semicolons: UTF-8, German numbers, special numbers recognised."""
+"""LibreOffice's default import settings for a semicolon-separated file in a German locale: UTF-8,
+German numbers, and detection of special numbers.
+"""
 
 
 def sheets_in(content: bytes) -> list[list[list[str]]]:
-    """Each sheet of a workbook as rows of texts."""
+    """Return each sheet of a workbook as rows of strings."""
     tables = sheet_tables(ZipFile(BytesIO(content)))
     return [[list(row.cells) for row in table.rows()] for table in tables]
 
 
 @dataclass(frozen=True)
 class Cell:
-    """A cell as a spreadsheet has understood it."""
+    """A cell as the spreadsheet application parsed it."""
 
     kind: str
-    """string, float or date; empty for an empty cell."""
+    """The cell's type: string, float or date, or an empty string for an empty cell."""
     value: str
-    """Text, the number, or the date in ISO 8601."""
+    """The cell's text, number, or ISO 8601 date."""
     formula: str = ""
 
 
 def opened(soffice: str, file: Path, how: str = "") -> list[list[Cell]]:
-    """The first sheet after LibreOffice has opened the file, as somebody does by a double click. `how`: the settings of its import."""
+    """Open the file in LibreOffice, as a user would, and return its first sheet. `how` gives the
+    import settings.
+    """
     folder = file.parent
     command = [soffice, f"-env:UserInstallation=file://{folder}/profile", "--headless", *([f"--infilter={how}"] if how else []), "--convert-to", "fods", "--outdir", str(folder), str(file)]  # fmt: skip
     subprocess.run(command, check=True, capture_output=True, timeout=240)

@@ -1,4 +1,4 @@
-"""`pytest tests/explorer -m campaign --explore N`: so many more runs for each engine."""
+"""Adds the option for extra runs per engine: `pytest tests/explorer -m campaign --explore N`."""
 
 import pytest
 

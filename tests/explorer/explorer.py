@@ -1,10 +1,13 @@
-"""Partial delivery without timers: in each epoch some channels deliver some of what is on them, and power fails right after an effect.
+"""Explores consensus engines under partial message delivery and power failures, without timers.
 
-Timed simulators deliver everything or nothing on a channel, and so does a scenario; what a member does with a *part* of what was
-sent stays unseen (CCF's own note on its PR 6001). Here a run is a row of epochs. Each draws which channels deliver how much, who
-makes blocks, who loses patience, whose disk is slow and whose power fails with how much of it written. Pipeline and entries per
-append are drawn per run from small numbers: some bugs show only at 1. After every step the stage holds all to one ledger, and the
-specification's witness each statement to its rules. Calm and progress are the simulator's matter.
+Timed simulators and scenarios deliver all or none of a channel's messages, so they never show how a
+validator handles only some of them (see CCF's note on its PR 6001). Here a run is a sequence of
+rounds, which the code calls epochs. Each round draws how much each channel delivers, which
+validators propose, time out or have slow disks, and which lose power with how much written.
+
+The pipeline depth and the entries per append are small random numbers, because some bugs appear
+only at 1. After every step, the harness checks agreement, and each statement is checked against the
+specification. Recovery and liveness are left to the simulator.
 """
 
 from dataclasses import dataclass
@@ -22,7 +25,7 @@ LIES = ("prepare", "commit", "proposal", "view-change", "new-view")
 
 @dataclass(frozen=True, slots=True)
 class Explored:
-    """What a run came to, so that a blind explorer shows."""
+    """Statistics of one run, used to detect an explorer that exercises nothing."""
 
     height: int
     statements: int
@@ -56,7 +59,9 @@ class Run:
         self.archive.append((sender, to, data))
 
     def play(self, epochs: int = EPOCHS) -> Explored:
-        """Raises what an invariant, the specification or an engine itself finds wrong."""
+        """Run the exploration. Raise any violation found by an invariant, the specification or an
+        engine.
+        """
         stage, draw = self.stage, self.draw
         stage.verdict = lambda _, __: None if draw.random() < self.doubt else ValidationResult.AGREE
         for _ in range(epochs):
@@ -70,7 +75,7 @@ class Run:
             self.lies,
         )
 
-    # -- one epoch -----------------------------------------------------------------------------------------------------
+    # -- one epoch ---------------------------------------------------------------------------------
 
     def _epoch(self) -> None:
         stage, draw = self.stage, self.draw
@@ -99,7 +104,9 @@ class Run:
         self._power_fails()
 
     def _logs_agree(self) -> None:
-        """Raft: what a member takes for committed is one log, and what a leader takes for equal is."""
+        """Check that Raft validators agree on committed entries, and that each leader's match
+        indexes are correct.
+        """
         for node in self.stage.honest:
             member = self.stage.members[node]
             if not isinstance(member.engine, Raft) or not member.up:
@@ -118,7 +125,9 @@ class Run:
                         hold(theirs.log.link_at(progress.match) == link, "match is not true")
 
     def _impatient(self) -> None:
-        """One member's clock runs out, or everybody's who is in the mood; nobody else notices."""
+        """Fire the timeout of one validator and a random share of the others. The rest see no time
+        pass.
+        """
         stage, draw = self.stage, self.draw
         share = draw.choice((0.0, 0.4, 1.0))
         chosen = [draw.choice(stage.honest), *(n for n in stage.honest if draw.random() < share)]
@@ -139,7 +148,9 @@ class Run:
         return stage.separate(pairs if one_way else pairs | {(b, a) for a, b in pairs})
 
     def _deliver(self) -> None:
-        """Each channel delivers none, one, some or all of what is on it, mostly in order; now and then it loses or repeats."""
+        """Deliver none, one, some or all of each channel's messages, mostly in order, with
+        occasional loss and duplication.
+        """
         stage, draw = self.stage, self.draw
         channels: dict[tuple[NodeId, NodeId], list[Wire]] = {}
         for wire in stage.wires:
@@ -153,7 +164,7 @@ class Run:
                 draw.shuffle(wires)
             for wire in wires[:amount]:
                 if wire not in stage.wires:
-                    continue  # its receiver lost power, or its link was cut, meanwhile
+                    continue  # the receiver has since lost power, or the link was cut
                 if draw.random() < 0.05:
                     stage.wires.remove(wire)
                 else:
@@ -162,7 +173,9 @@ class Run:
             stage.wires = stage.wires[-100:]
 
     def _power_fails(self) -> None:
-        """Right after an effect: with everything it wanted written, some of it, or nothing."""
+        """Cut the power right after an effect, with all, some or none of the pending writes
+        persisted.
+        """
         stage, draw = self.stage, self.draw
         for node in stage.honest:
             member = stage.members[node]
@@ -175,10 +188,12 @@ class Run:
                 member.slow = False
                 stage.sync(node)
 
-    # -- the liar ------------------------------------------------------------------------------------------------------
+    # -- the Byzantine validator -------------------------------------------------------------------
 
     def _lie(self) -> None:
-        """Any statement that its key can make: about any block, in any view, to some members only."""
+        """Send some validators an arbitrary statement signed by the Byzantine validator, about any
+        block in any view.
+        """
         stage, draw = self.stage, self.draw
         liar = min(stage.liars)
         views = [stage.members[node].engine.status().view for node in stage.honest]
@@ -203,7 +218,7 @@ class Run:
         try:
             data = lies.message(stage, liar, words, self.archive)
         except (Broken, KeyError):
-            return  # votes for such a certificate, or such view changes, do not exist
+            return  # the votes or view changes that this message needs do not exist
         self.lies += 1
         for node in stage.honest:
             if draw.random() < 0.6:

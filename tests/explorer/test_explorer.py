@@ -1,4 +1,6 @@
-"""Epochs of partial delivery on bare engine cores: all is well in the default runs, and each planted bug is met by some."""
+"""Tests that the consensus engines pass the explorer's default runs, and that some run finds each
+planted bug.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -20,14 +22,14 @@ from tests.explorer.explorer import Explored, explore
 
 CHUNK = 250
 RUNS = {"raft": 2_000, "pbft": 1_500}
-"""About half a minute of one core for each engine."""
+"""The number of runs per engine, which take about half a minute on one core."""
 LOUD = (AssertionError, InvariantError)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 QUICK = 2
-"""Chunks of each engine in a run without `--long`."""
+"""The number of chunks per engine in a run without `--long`."""
 CHUNKS = [
     pytest.param(engine, first, marks=[pytest.mark.campaign] if first >= QUICK * CHUNK else [])
     for engine in RUNS
@@ -36,7 +38,9 @@ CHUNKS = [
 
 
 def explore_chunk(engine: str, first: int) -> None:
-    """Every run agrees (`explore` raises else), and they did what such runs are for: blocks, views, crashes, lies."""
+    """Run one chunk of seeds, and check that it exercised blocks, view changes, crashes and
+    Byzantine messages. `explore` raises on disagreement.
+    """
     found: list[Explored] = []
     for seed in range(first, first + CHUNK):
         try:
@@ -71,7 +75,7 @@ def test_a_run_is_the_same_twice() -> None:
         assert explore(engine, 3) == explore(engine, 3)
 
 
-# -- what it must find -------------------------------------------------------------------------------------------------
+# -- planted bugs ----------------------------------------------------------------------------------
 
 
 def acknowledges_its_whole_log(patch: pytest.MonkeyPatch) -> None:
@@ -91,7 +95,9 @@ def commit_index_past_the_append(patch: pytest.MonkeyPatch) -> None:
 
 
 def vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
-    """Neither in the record nor in the guard: terms come back after a crash, votes do not."""
+    """Persist votes in neither the engine's record nor the guard, so that terms survive a crash but
+    votes do not.
+    """
     began = raft_core.Raft.__init__
 
     def init(self: raft_core.Raft, *given: Any, **named: Any) -> None:
@@ -166,7 +172,8 @@ def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
         ("raft", term_and_vote_not_persisted),
         ("raft", any_log_may_lead),
         ("pbft", tip_by_view_alone),
-        pytest.param("pbft", tip_by_height_first, marks=pytest.mark.campaign),  # one run in 700
+        # found by one run in 700
+        pytest.param("pbft", tip_by_height_first, marks=pytest.mark.campaign),
         ("pbft", view_changes_show_nothing),
         ("pbft", guard_not_consulted),
         ("pbft", prepare_for_a_child_of_another_parent),

@@ -1,4 +1,6 @@
-"""Bugs of absences and of windows that close, planted on purpose: what would prove a payment lost that was ordered, or hide a loss."""
+"""Mutants for non-inclusion proofs and expiry windows. They prove an ordered payment absent, or
+make a lost payment unprovable.
+"""
 
 import inspect
 from dataclasses import replace
@@ -29,7 +31,9 @@ from tests.unit.node.maintenance.prune import test_online_pruner, test_pruner
 
 @mutant(play(test_non_inclusion.test_a_gap_between_the_neighbours_is_seen))
 def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
-    """Any two entries around the payment prove its absence, though it stands between them."""
+    """Accept any two entries around a payment as proof of non-inclusion, even if the payment is
+    between them.
+    """
     real = verification_result.expect
 
     def expect(condition: bool, sentence: str) -> None:
@@ -42,7 +46,9 @@ def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     play(test_non_inclusion.test_a_strangers_copies_neither_hide_the_absence_nor_feign_the_digest)
 )
 def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
-    """Whoever orders a copy of a payment under keys of his own makes its loss unprovable."""
+    """Let a copy of a payment signed with a stranger's keys block the payment's non-inclusion
+    proof.
+    """
     patch.setattr(
         non_inclusion,
         "lowest_authorized_entry",
@@ -52,7 +58,9 @@ def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_closing.test_a_block_hashes_no_more_than_its_share, lab=test_closing.place))
 def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
-    """The block after a full minute hashes all of it: every member stops for a third of a second."""
+    """Hash a whole minute's expiry window in one block, which stalls every validator for a third of
+    a second.
+    """
     begun = replay_protection._WindowCloser.__init__
 
     def begin(self: Any, *arguments: Any) -> None:
@@ -69,13 +77,15 @@ def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def a_window_closes_a_millisecond_early(patch: pytest.MonkeyPatch) -> None:
-    """At the last millisecond of a window a payment is ordered that the window's tree no longer takes."""
+    """Close an expiry window 1 ms early, so that a payment ordered in its last millisecond is
+    missing from its tree.
+    """
     early = "tallystick.contracts.replay_protection.window_start"
     patch.setattr(early, lambda at, width: expiry_windows.window_start(at + 1, width))
 
 
 def payments_are_pruned() -> None:
-    """As pytest would run it, with a folder of its own."""
+    """Run the pruning test as pytest would, in a temporary directory."""
     lab = inspect.unwrap(test_pruner.lab)()
     with TemporaryDirectory() as folder:
         test_pruner.test_what_was_settled_is_never_absent_while_its_id_is_taken(lab, Path(folder))
@@ -96,13 +106,17 @@ def pruning_takes(patch: pytest.MonkeyPatch, table: bytes) -> None:
 
 @mutant(payments_are_pruned)
 def what_was_consumed_is_pruned(patch: pytest.MonkeyPatch) -> None:
-    """The entries of closed windows go with their blocks: a settled payment stands in no window any more (L3)."""
+    """Prune the entries of closed windows with their blocks, so that a settled payment is in no
+    window (L3).
+    """
     pruning_takes(patch, schema.CONSUMED)
 
 
 @mutant(payments_are_pruned)
 def taken_ids_are_pruned(patch: pytest.MonkeyPatch) -> None:
-    """Ids are free again when a node prunes, and not when the network says so: a second digest could be ordered (L8)."""
+    """Free used ids when a node prunes instead of when the protocol says, so that a second digest
+    could be ordered (L8).
+    """
     pruning_takes(patch, schema.TAKEN)
 
 
@@ -112,13 +126,17 @@ def taken_ids_are_pruned(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def an_id_that_is_taken_again_leaves_with_its_first_block(patch: pytest.MonkeyPatch) -> None:
-    """What was read before the id was taken again is deleted after it: here it is free, and elsewhere it is not."""
+    """Delete an id's row even though the id was reused after the pruner read it, so that the id is
+    free on this node only.
+    """
     patch.setattr(pruning_boundary, "without_retaken", lambda pairs, read_at, row: pairs)
 
 
 @mutant(test_reserved_ids.test_the_network_agrees_on_when_an_id_is_free_and_a_late_member_too)
 def ids_are_taken_for_as_long_as_a_row_is_there(patch: pytest.MonkeyPatch) -> None:
-    """Whether an id is free depends on what a node has forgotten: members disagree on the result."""
+    """Treat an id as used for as long as its row exists, so that validators that pruned differently
+    disagree.
+    """
     honest = TakenIds.taken_by
     patch.setattr(TakenIds, "taken_by", lambda mine, key, since_ms=0: honest(mine, key))
 
@@ -130,13 +148,15 @@ def ids_are_taken_for_as_long_as_a_row_is_there(patch: pytest.MonkeyPatch) -> No
     )
 )
 def what_was_forgotten_was_never_paid(patch: pytest.MonkeyPatch) -> None:
-    """A settled payment whose block has gone is called late: its bank signs it anew under the free id, and pays twice."""
+    """Report a settled payment whose block was pruned as expired, so that its bank signs it again
+    under the freed id and pays twice.
+    """
     patch.setattr(Ledger, "may_have_forgotten", lambda mine, valid_until_ms: False)
 
 
 @mutant(play(test_state.test_a_bucket_and_a_sum_saturate))
 def sums_of_turnover_overflow(patch: pytest.MonkeyPatch) -> None:
-    """What an account sent in a day has no bound, and one day no member can write it down (L6)."""
+    """Remove the cap on an account's daily total, so that it eventually cannot be encoded (L6)."""
     patch.setattr(sums, "AMOUNT_MINOR_MAX", 2**70)
 
 
@@ -146,7 +166,9 @@ def sums_of_turnover_overflow(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def nobody_takes_an_id_again(patch: pytest.MonkeyPatch) -> None:
-    """The pruner believes that an old block's ids are still its own, and frees one that a later block has taken (L8)."""
+    """Make the pruner assume that ids are never reused, so that it frees one that a later block has
+    used (L8).
+    """
     patch.setattr(TakenIds, "may_be_retaken", lambda *_: False)
 
 
@@ -158,10 +180,12 @@ def nobody_takes_an_id_again(patch: pytest.MonkeyPatch) -> None:
 def who_takes_an_id_again_stands_right_above_the_last_final_block(
     patch: pytest.MonkeyPatch,
 ) -> None:
-    """A member that is far behind deletes the row of an id that was taken again, and disagrees when somebody takes it a third time."""
+    """Make a lagging validator delete the row of a reused id, so that it disagrees when the id is
+    used a third time.
+    """
     honest = Ledger.highest
     patch.setattr(Ledger, "highest", lambda mine: min(honest(mine), mine.height + PIPELINE_MAX - 1))
 
 
 ABSENCES = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

@@ -1,6 +1,7 @@
-"""Bugs of whoever accuses, planted on purpose: evidence that names an honest member, and a censorship bound that is none.
+"""Mutants for equivocation evidence and censorship detection. They accuse an honest validator, or
+break the censorship bound.
 
-They join the list of `planted`: what is said there holds here.
+They are registered in `planted`, and its rules apply.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,11 +25,13 @@ from tests.unit.consensus.accountability import test_equivocation_evidence
 from tests.unit.network.proofs import test_equivocation, test_equivocation_file
 from tests.unit.node.core.proposals import test_censorship_detection
 
-# -- evidence ------------------------------------------------------------------------------------------------------------
+# -- evidence --------------------------------------------------------------------------------------
 
 
 def _of_any(patch: pytest.MonkeyPatch, places: Callable[[Any], list[Any]]) -> None:
-    """Each of the two signatures is looked for at every one of these places, and not at the one that is claimed."""
+    """Patch evidence verification to accept each signature at any of these positions, instead of
+    only the claimed one.
+    """
 
     def check_evidence(found: Any, chain: int, lane: int, key: bytes, genuine: Any) -> None:
         def anywhere(key: bytes, _: bytes, signature: bytes) -> bool:
@@ -50,7 +53,9 @@ def _of_any(patch: pytest.MonkeyPatch, places: Callable[[Any], list[Any]]) -> No
     play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed),
 )  # fmt: skip
 def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
-    """Another block in a later view is taken for a double vote: every member that went through a view change is named (P11)."""
+    """Treat a vote for another block in a later view as a double vote, which accuses every
+    validator after a view change (P11).
+    """
     _of_any(patch, lambda found: [replace(found, view=View(view)) for view in range(3)])
     honest = normal_case.on_vote
 
@@ -66,13 +71,17 @@ def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed))  # fmt: skip
 def statements_of_two_epochs_convict(patch: pytest.MonkeyPatch) -> None:
-    """Views begin again in each epoch, so an honest member that stays has left view 1 twice."""
+    """Compare statements across epochs. Views restart in each epoch, so an honest validator appears
+    to have left view 1 twice.
+    """
     _of_any(patch, lambda found: [replace(found, epoch=Epoch(epoch)) for epoch in range(2)])
 
 
 @mutant(play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed))  # fmt: skip
 def prepare_and_commit_exclude_each_other(patch: pytest.MonkeyPatch) -> None:
-    """The kind is not part of what is compared: whoever PREPAREs one block and, a view later, COMMITs another is named."""
+    """Ignore the statement's kind, which accuses a validator that PREPAREs one block and COMMITs
+    another in a later view.
+    """
     _of_any(patch, lambda found: [replace(found, kind=kind) for kind in evidence.Kind])
 
 
@@ -81,7 +90,9 @@ def prepare_and_commit_exclude_each_other(patch: pytest.MonkeyPatch) -> None:
     play(test_equivocation_file.test_the_chain_of_another_epoch_convicts_nobody, 0, 2),
 )
 def any_epochs_members_will_do(patch: pytest.MonkeyPatch) -> None:
-    """The set that was reached is not compared with the evidence's epoch: who had the number before answers for who has it."""
+    """Skip the check that the validator set belongs to the evidence's epoch, which confuses past
+    and present holders of a node id.
+    """
     honest = evidence.verify_evidence
 
     def verify_evidence(found: Any, members: Any, *rest: Any) -> None:
@@ -93,7 +104,9 @@ def any_epochs_members_will_do(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_equivocation_file.test_a_chain_that_no_quorum_signed_convicts_nobody))
 def members_chain_taken_on_faith(patch: pytest.MonkeyPatch) -> None:
-    """The steps are followed and their certificates are not counted: anybody seats a key of his own under an honest number."""
+    """Follow validator set changes without verifying their certificates, so that an attacker can
+    put their own key under an honest id.
+    """
     patch.setattr(verifier.Verifier, "_signed", lambda *_: "")
 
 
@@ -106,7 +119,9 @@ def members_chain_taken_on_faith(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def evidence_is_kept_unchecked(patch: pytest.MonkeyPatch) -> None:
-    """Two statements that differ are enough: one forged message convicts whom it names (P11)."""
+    """Accept any two differing statements as evidence, so that one forged message convicts a
+    validator (P11).
+    """
     patch.setattr(weighing, "check_evidence", lambda *_: None)
 
 
@@ -129,19 +144,21 @@ def _file_unchecked(patch: pytest.MonkeyPatch, which: int) -> None:
     play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed),
 )  # fmt: skip
 def first_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
-    """A genuine vote and an invented one make a file."""
+    """Skip the first signature check, so that one forged and one genuine vote pass as evidence."""
     _file_unchecked(patch, 0)
 
 
 @mutant(play(test_equivocation.test_no_changed_byte_convicts, test_equivocation.CHANGES))
 def second_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
-    """The same, with the invented one in the other place."""
+    """Skip the second signature check, so that one genuine and one forged vote pass as evidence."""
     _file_unchecked(patch, 1)
 
 
 @mutant(play(test_equivocation.test_what_was_not_signed_convicts_nobody, {"second": test_equivocation.COMMITS.first}))  # fmt: skip
 def one_statement_twice_convicts(patch: pytest.MonkeyPatch) -> None:
-    """That the two differ is believed: whoever's vote is seen twice is named."""
+    """Skip the check that the two statements differ, which accuses any validator whose vote is seen
+    twice.
+    """
     honest = evidence.check_evidence
 
     def check_evidence(found: Any, *rest: Any) -> None:
@@ -154,7 +171,7 @@ def one_statement_twice_convicts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(evidence, "check_evidence", check_evidence)
 
 
-# -- the censorship bound ------------------------------------------------------------------------------------------------
+# -- the censorship bound --------------------------------------------------------------------------
 
 Count = Callable[[censorship_detection.Fairness, Mapping[int, int]], int | None]
 
@@ -170,7 +187,9 @@ def _counting(patch: pytest.MonkeyPatch, wrap: Callable[[Count, Any, Any], int |
     play(test_censorship_detection.test_service_pays_what_is_owed_and_the_next_in_line_begins_anew)
 )
 def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
-    """The count of a bank is never set back: after 16 unfair blocks in all its time, an honest leader goes (P28)."""
+    """Never reset a bank's count of unfair blocks, so that an honest leader is replaced after 16 in
+    total (P28).
+    """
 
     def count(honest: Count, at: Any, served: Any) -> int | None:
         before = {bank: tracked.unfair for bank, tracked in at._banks.items()}
@@ -185,7 +204,9 @@ def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_censorship_detection.test_another_view_begins_with_a_clean_sheet))
 def next_leader_inherits_the_count(patch: pytest.MonkeyPatch) -> None:
-    """Whoever leads after a censor is left at once, for what the censor did (P28)."""
+    """Keep the count of unfair blocks across views, so that a censor's successor is replaced
+    immediately (P28).
+    """
 
     def view_entered(at: censorship_detection.Fairness) -> None:
         at._marks = ()
@@ -200,7 +221,9 @@ def next_leader_inherits_the_count(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def payments_of_the_leaders_own_bank_are_service(patch: pytest.MonkeyPatch) -> None:
-    """A block that holds anything is fair to everybody, so a censor's own payments keep its view (P28)."""
+    """Count any non-empty block as fair to all banks, so that a censor stays leader by including
+    its own payments (P28).
+    """
 
     def count(honest: Count, at: Any, served: Any) -> int | None:
         return honest(at, dict.fromkeys(at.pool.heads(), 0) if served else served)
@@ -210,13 +233,17 @@ def payments_of_the_leaders_own_bank_are_service(patch: pytest.MonkeyPatch) -> N
 
 @mutant(play(test_censorship_detection.test_a_bank_that_is_served_with_what_came_before_waits_on_and_with_what_came_later_is_passed_over))  # fmt: skip
 def later_payments_of_the_bank_are_service(patch: pytest.MonkeyPatch) -> None:
-    """One payment waits for ever while its own bank's later ones are taken (P28)."""
+    """Count a bank's later payments as service, so that its oldest payment can wait forever
+    (P28).
+    """
     _counting(patch, lambda honest, at, served: honest(at, dict.fromkeys(served, 0)))
 
 
 @mutant(play(test_censorship_detection.test_a_deadline_that_passes_does_not_pay_what_is_owed))
 def lapsed_payments_are_service(patch: pytest.MonkeyPatch) -> None:
-    """A censor waits until the payment's deadline has passed, and its count begins anew (P28)."""
+    """Reset the count when a payment expires, so that a censor only has to wait for the deadline
+    (P28).
+    """
 
     def count(honest: Count, at: Any, served: Any) -> int | None:
         for bank, (oldest, _) in at.pool.heads().items():
@@ -229,7 +256,7 @@ def lapsed_payments_are_service(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_censorship_detection.test_so_many_blocks_without_the_bank_and_no_fewer))
 def left_one_block_too_late(patch: pytest.MonkeyPatch) -> None:
-    """The bound is passed before it is felt: 17 blocks instead of 16 (P28)."""
+    """Replace a censoring leader after 17 unfair blocks instead of 16 (P28)."""
     patch.setattr(
         censorship_detection, "UNFAIR_BLOCKS_MAX", censorship_detection.UNFAIR_BLOCKS_MAX + 1
     )
@@ -237,11 +264,13 @@ def left_one_block_too_late(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_censorship_detection.test_so_many_blocks_without_the_bank_and_no_fewer))
 def left_one_block_too_early(patch: pytest.MonkeyPatch) -> None:
-    """15 blocks instead of 16: what was in flight when the leader first heard of a payment may be held against it (P28)."""
+    """Replace a leader after 15 unfair blocks instead of 16, which can count blocks already in
+    flight when it learned of the payment (P28).
+    """
     patch.setattr(
         censorship_detection, "UNFAIR_BLOCKS_MAX", censorship_detection.UNFAIR_BLOCKS_MAX - 1
     )
 
 
 ACCUSERS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

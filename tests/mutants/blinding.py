@@ -1,4 +1,4 @@
-"""A bug of blinded leaves, planted on purpose: proofs that let their holder read other accounts by guessing."""
+"""A mutant for leaf blinding, which lets the holder of a proof guess other accounts' balances."""
 
 from hashlib import sha256
 
@@ -14,7 +14,9 @@ from tests.properties import test_proofs_blinding
 
 @mutant(play(test_proofs_blinding.test_a_proof_about_one_account_tells_nothing_of_its_neighbours_values))  # fmt: skip
 def leaves_are_not_blinded(patch: pytest.MonkeyPatch) -> None:
-    """A balance has little entropy: whoever has a proof beside it hashes all amounts until one fits."""
+    """Leave account leaves unblinded. Balances have little entropy, so the holder of a neighbouring
+    proof can brute-force them.
+    """
 
     def bare(records: list[tuple[bytes, bytes, bytes, int]]) -> dict[bytes, bytes]:
         return {sha256(key).digest(): leaf_hash(key, value, ZERO) for key, value, _, _ in records}
@@ -24,4 +26,4 @@ def leaves_are_not_blinded(patch: pytest.MonkeyPatch) -> None:
 
 
 BLINDING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

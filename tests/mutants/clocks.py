@@ -1,4 +1,4 @@
-"""Bugs of whoever trusts a clock, an answer or a table of characters, planted on purpose."""
+"""Mutants that wrongly trust a clock, a response or a Unicode table."""
 
 from unittest.mock import patch as patched
 
@@ -31,14 +31,18 @@ from tests.unit.node.runtime import test_clock
 
 @mutant(play(test_clock.test_time_outs_do_not_notice_that_the_machines_clock_is_set))
 def time_outs_follow_the_time_of_day(patch: pytest.MonkeyPatch) -> None:
-    """A clock that is set by minutes ends every time-out, or none for as long as it was wrong."""
+    """Base timeouts on the wall clock, so that a clock step fires all of them or delays them by the
+    size of the step.
+    """
     steady_ms = WallClock.steady_ms
     patch.setattr(WallClock, "steady_ms", lambda self: steady_ms(self) + self.ahead_ms)
 
 
 @mutant(play(test_clock.test_one_wrong_reading_never_counts))
 def a_wrong_reading_counts_at_once(patch: pytest.MonkeyPatch) -> None:
-    """One wrong answer of a time server comes into block time, and stays there."""
+    """Accept a single wrong reading from a time server, which then enters block time
+    permanently.
+    """
     patch.setattr(clock, "HOLD_MS", 0)
 
 
@@ -46,7 +50,7 @@ def a_wrong_reading_counts_at_once(patch: pytest.MonkeyPatch) -> None:
     play(test_clocks.test_after_all_clocks_were_ahead_and_are_put_right_payments_settle_at_once)
 )
 def block_time_waits_for_the_clocks(patch: pytest.MonkeyPatch) -> None:
-    """After clocks were ahead and were put right, nobody votes for as long as they had been ahead."""
+    """Stop voting after fast clocks are corrected, for as long as the clocks had been ahead."""
 
     def believable_from(
         self: block_time.TimeOfDay, time_ms: int, _parent: int, _final: int, parameters: Parameters
@@ -58,7 +62,9 @@ def block_time_waits_for_the_clocks(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_quorum_reads.test_an_answer_to_a_question_of_an_earlier_life_serves_nobody, -2_000))  # fmt: skip
 def any_later_answer_serves_a_reader(patch: pytest.MonkeyPatch) -> None:
-    """A node was started again under a clock that was set back, and a late answer to its earlier life is served as fresh."""
+    """Accept any later round for a quorum read. After a restart with an earlier clock, a delayed
+    response to the previous process is served as fresh.
+    """
 
     def known(self: QuorumReads, round_: int, index: Height) -> None:
         self._known = max(self._known, (round_, index))
@@ -68,13 +74,17 @@ def any_later_answer_serves_a_reader(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_refuted_serving.test_an_answers_frame_is_counted_whole_whatever_the_blocks_hold))
 def an_answer_is_counted_without_its_lengths(patch: pytest.MonkeyPatch) -> None:
-    """Whoever asks for many small outcomes halts the node that answers: its frame is above the bound."""
+    """Omit length prefixes from a response's size, so that a request for many small outcomes
+    exceeds the frame limit and halts the node.
+    """
     patch.setattr(block_outlines, "PART_BYTES", 0)
 
 
 @mutant(play(test_repaired.test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat))
 def an_acknowledgement_is_answered_at_once(patch: pytest.MonkeyPatch) -> None:
-    """A leader sends an empty append to who lacks compacted entries, it acknowledges what it has, and so on without a pause."""
+    """Answer every acknowledgement immediately, so that a leader and a follower that lacks
+    compacted entries exchange empty appends in a tight loop.
+    """
 
     def on_append_ack(at: state.RaftState, sender: NodeId, acked: AppendAck, now_ms: int) -> None:
         honest(at, sender, acked, now_ms)
@@ -87,19 +97,23 @@ def an_acknowledgement_is_answered_at_once(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_repaired.test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself))
 def a_repaired_member_votes_at_once(patch: pytest.MonkeyPatch) -> None:
-    """Its ledger ends below what it acknowledged, and with its vote a log without a final block leads."""
+    """Let a repaired validator vote while its ledger is behind what it acknowledged, which can
+    elect a leader that lacks a final block.
+    """
     patch.setattr(state.RaftState, "may_vote", property(lambda at: at.asking is None))
 
 
 @mutant(play(test_closed_windows.test_a_closed_window_leaves_memory_and_is_still_found))
 def closed_windows_stay_in_memory(patch: pytest.MonkeyPatch) -> None:
-    """One record more every minute, for as long as the node runs."""
+    """Keep closed expiry windows in memory, which leaks one record per minute."""
     patch.setattr(certified_state, "window_keys_before", lambda *_: [])
 
 
 @mutant(seed(13_000_000))
 def one_member_has_another_table_of_characters(patch: pytest.MonkeyPatch) -> None:
-    """Member 1 runs another Python, and judges names by its tables: it calls the others liars, or they call it one."""
+    """Make validator 1 validate names with another Python release's Unicode tables, so that it
+    disagrees with the others.
+    """
     others: dict[int, Bodies] = {}
 
     def checked(self: Kernel, host: Host, raw: bytes) -> BodyVerdict:
@@ -113,4 +127,4 @@ def one_member_has_another_table_of_characters(patch: pytest.MonkeyPatch) -> Non
 
 
 CLOCKS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

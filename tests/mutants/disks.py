@@ -1,4 +1,6 @@
-"""Bugs of whoever trusts a disk, planted on purpose: an error that is tried again, names and rows that were never there."""
+"""Mutants that wrongly trust the disk, by retrying a failed sync or overlooking lost files and
+rows.
+"""
 
 from collections.abc import Sequence
 from types import SimpleNamespace
@@ -23,7 +25,9 @@ from tests.unit.node.storage import test_power_cuts, test_stores, test_wal_repai
 
 @mutant(play(test_disk_writer.test_a_failed_sync_is_told_once_and_nothing_is_written_after_it))
 def failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
-    """The kernel has dropped the pages, and calls the second sync a success (S1; ATC '20)."""
+    """Retry a failed sync, which reports success although the kernel has dropped the pages (S1; ATC
+    '20).
+    """
 
     def write(self: DiskWriter, batches: Sequence[DiskBatch]) -> None:
         try:
@@ -37,13 +41,15 @@ def failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_stores.test_a_database_without_its_current_file_is_not_begun_anew))
 def lost_database_is_begun_anew(patch: pytest.MonkeyPatch) -> None:
-    """A disk that forgot the rename of CURRENT costs the whole ledger: LevelDB begins an empty one (S2; LevelDB 195)."""
+    """Let LevelDB create an empty database if the rename of CURRENT was lost, which discards the
+    whole ledger (S2; LevelDB 195).
+    """
     patch.setattr(leveldb, "has_rows", lambda _: False)
 
 
 @mutant(play(test_stores.test_a_flipped_bit_in_the_log_is_not_a_torn_tail))
 def damage_is_taken_for_a_torn_tail(patch: pytest.MonkeyPatch) -> None:
-    """What stands behind a wrong checksum in the log is left out, and the node goes on without it (S3; FAST '18)."""
+    """Silently skip log data after a bad checksum and keep running (S3; FAST '18)."""
 
     def lenient(path: str, **options: Any) -> Any:
         return plyvel.DB(path, **options | {"paranoid_checks": False})
@@ -57,7 +63,9 @@ def damage_is_taken_for_a_torn_tail(patch: pytest.MonkeyPatch) -> None:
     for name in ("guard", "segment", "payments.journal"))
 )  # fmt: skip
 def new_names_are_not_synced(patch: pytest.MonkeyPatch) -> None:
-    """A file is synced and its folder is not: a guard, pruned blocks or a journal of payments are gone with the power (R11; etcd 6368)."""
+    """Sync files but not their directories, so that a power failure loses a guard file, pruned
+    blocks or a payment journal (R11; etcd 6368).
+    """
     for module in (guard_file, folder, journal):
         patch.setattr(module, "sync_folder", lambda _: None)
 
@@ -69,13 +77,17 @@ def new_names_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     play(test_restart.test_a_database_that_lost_the_engines_record_refuses_to_start, "raft"),
 )
 def any_database_will_do(patch: pytest.MonkeyPatch) -> None:
-    """A member begins with whatever ledger stands beside its key: an older one, another node's, or one that lost a row (R12, P7)."""
+    """Start a validator with any database, even an older one, another node's, or one with a missing
+    row (R12, P7).
+    """
     patch.setattr(recovery, "guard_fault", lambda *_: None)
 
 
 @mutant(play(test_wal_repair.test_zeros_in_what_was_acknowledged_are_damage))
 def whatever_is_unreadable_is_cut_off(patch: pytest.MonkeyPatch) -> None:
-    """A hole in the log is taken for the write that a power cut interrupted, and every acknowledged write behind it is gone."""
+    """Treat any hole in the log as a torn final write, which discards all acknowledged writes after
+    it.
+    """
     patch.setattr(wal_repair, "_is_whole", lambda log, at: False)
 
 
@@ -86,9 +98,11 @@ def whatever_is_unreadable_is_cut_off(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def the_write_under_way_stays_in_the_log(patch: pytest.MonkeyPatch) -> None:
-    """The last write of a power cut ends in zeros, the database does not open, and the member comes back under its spare id."""
+    """Leave a torn final write in the log, so that the database does not open and the validator
+    must return under its spare id.
+    """
     patch.setattr(leveldb, "drop_torn_write", lambda folder: None)
 
 
 DISKS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

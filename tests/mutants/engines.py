@@ -1,6 +1,7 @@
-"""Famous bugs of both engines (and a few beside them), planted on purpose, each found by a golden play (`tests/scenarios`) or a named test.
+"""Mutants for well-known bugs in both consensus engines, and a few related ones. A golden scenario
+(`tests/scenarios`) or a named test kills each.
 
-They join the list of `planted`: what is said there holds here.
+They are registered in `planted`, and its rules apply.
 """
 
 import dataclasses
@@ -49,12 +50,14 @@ from tests.unit.node.core import test_raft_epochs, test_raft_ledger
 from tests.unit.node.core.mempool import test_refuted_share
 from tests.unit.node.core.proposals import test_censorship_detection, test_validation
 
-# -- Raft --------------------------------------------------------------------------------------------------------------
+# -- Raft ------------------------------------------------------------------------------------------
 
 
 @mutant(scenario("raft/figure_8"))
 def commits_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
-    """Figure 8 (R3): an entry of an older term is committed because a majority has it."""
+    """Commit an entry from an older term because a majority has it (R3; figure 8 of the Raft
+    paper).
+    """
 
     def commit(at: RaftState) -> None:
         if at.leads:
@@ -67,7 +70,7 @@ def commits_old_terms_by_counting(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/nack_is_not_match"))
 def hint_taken_for_match(patch: pytest.MonkeyPatch) -> None:
-    """A rejection moves the match index to its hint (R4; CCF 5324, 5326)."""
+    """Set the match index from a rejection's hint (R4; CCF 5324, 5326)."""
     honest = replication.on_append_reject
 
     def on_append_reject(at: RaftState, sender: NodeId, nack: AppendReject, now_ms: int) -> None:
@@ -80,7 +83,7 @@ def hint_taken_for_match(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/stale_append_truncates_nothing"))
 def eager_truncation(patch: pytest.MonkeyPatch) -> None:
-    """Whatever stands beyond an append goes, conflict or not (R5; CCF 5927, 5991, 6016)."""
+    """Truncate the log after every append, even without a conflict (R5; CCF 5927, 5991, 6016)."""
     honest = follower.on_append_entries
 
     def on_append_entries(
@@ -96,31 +99,35 @@ def eager_truncation(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/ack_past_the_append"))
 def acknowledges_past_the_append(patch: pytest.MonkeyPatch) -> None:
-    """An acknowledgement for the whole log, whatever the append had (R6; CCF 6001)."""
+    """Acknowledge the whole log instead of only the appended entries (R6; CCF 6001)."""
     test_explorer.acknowledges_its_whole_log(patch)
 
 
 @mutant(scenario("raft/ack_past_the_append"))
 def commit_index_past_the_append(patch: pytest.MonkeyPatch) -> None:
-    """The leader's commit index is followed to the end of the own log (R6)."""
+    """Apply the leader's commit index up to the end of the follower's log, beyond the appended
+    entries (R6).
+    """
     test_explorer.commit_index_past_the_append(patch)
 
 
 @mutant(scenario("raft/vote_survives_a_crash"))
 def raft_vote_not_durable(patch: pytest.MonkeyPatch) -> None:
-    """A vote is forgotten in a crash, and given again in the same term (R10; PySyncObj)."""
+    """Forget a vote in a crash, and vote again in the same term (R10; PySyncObj)."""
     test_explorer.vote_not_persisted(patch)
 
 
 @mutant(scenario("raft/incomplete_log_gets_no_vote"))
 def any_log_may_lead(patch: pytest.MonkeyPatch) -> None:
-    """Votes do not look at the candidate's log."""
+    """Grant votes without checking the candidate's log."""
     test_explorer.any_log_may_lead(patch)
 
 
 @mutant(scenario("raft/countersign_after_commit"))
 def countersigned_at_append(patch: pytest.MonkeyPatch) -> None:
-    """What is appended is signed at once: the receipt names a block that the next leader overwrites (R15)."""
+    """Countersign entries when they are appended, so that a receipt can name a block that the next
+    leader overwrites (R15).
+    """
     honest = countersignatures.sign
 
     def sign(at: RaftState, now_ms: int) -> None:
@@ -133,7 +140,9 @@ def countersigned_at_append(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/low_term_is_told"))
 def leader_of_a_lower_term_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    """Its append gets no answer, so that it never learns of the later term (R8; etcd 8243, 8501)."""
+    """Ignore appends from a leader with a lower term, so that it never learns of the later term
+    (R8; etcd 8243, 8501).
+    """
     honest = follower.on_append_entries
 
     def on_append_entries(
@@ -147,20 +156,24 @@ def leader_of_a_lower_term_is_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/prevote_disturbs_nobody"))
 def no_trial_and_no_loyalty(patch: pytest.MonkeyPatch) -> None:
-    """Who hears no leader stands at once, and everybody listens (R9; Cloudflare, 2020-11-02)."""
+    """Disable pre-vote and leader stickiness, so that any validator that cannot hear the leader
+    disrupts the network (R9; Cloudflare, 2020-11-02).
+    """
     patch.setattr(elections, "campaign", elections.become_candidate)
     patch.setattr(election_timer.ElectionClock, "sticks_to_leader", lambda *_: False)
 
 
 @mutant(scenario("raft/check_quorum"))
 def leader_without_a_quorum_goes_on(patch: pytest.MonkeyPatch) -> None:
-    """A leader that nobody hears keeps its leadership, and serves what is stale (R9, R14)."""
+    """Let a leader without a quorum keep its role and serve stale data (R9, R14)."""
     patch.setattr(replication, "check_quorum", lambda *_: None)
 
 
 @mutant(play(test_elections.test_a_joint_majority_is_a_majority_of_each_half))
 def quorum_of_the_union(patch: pytest.MonkeyPatch) -> None:
-    """A joint configuration counts over both halves together (R2; CCF 3948, 4018, 4049)."""
+    """Count a joint configuration's quorum over the union of both sets (R2; CCF 3948, 4018,
+    4049).
+    """
     tally, index = quorums.joint_tally, quorums.joint_committed_index
 
     def union_tally(voters: Any, outgoing: Any, votes: Any) -> Any:
@@ -175,7 +188,7 @@ def quorum_of_the_union(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("raft/unsynced_vote_never_left"))
 def promises_of_raft_leave_at_once(patch: pytest.MonkeyPatch) -> None:
-    """A vote leaves before it is on the disk (R10; etcd 14370, 13766)."""
+    """Send a vote before it is durable (R10; etcd 14370, 13766)."""
     patch.setattr(RaftState, "send_after_sync", RaftState.send)
 
 
@@ -185,7 +198,9 @@ def promises_of_raft_leave_at_once(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def read_confirmed_by_nobody(patch: pytest.MonkeyPatch) -> None:
-    """A leader takes itself for current, as with a lease that a pause outlives (R14; etcd 20418)."""
+    """Serve reads without confirming leadership, as if a lease had expired unnoticed during a pause
+    (R14; etcd 20418).
+    """
     honest = read_index_and_transfer.confirm_reads
 
     def confirm_reads(at: RaftState) -> None:
@@ -201,7 +216,9 @@ def read_confirmed_by_nobody(patch: pytest.MonkeyPatch) -> None:
     play(test_epochs.test_whatever_happens_members_agree_across_epochs, 0),
 )
 def raft_goes_on_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
-    """A leader appends to a log that ends with a closing block: one more block of an epoch that is over (P18)."""
+    """Let a leader append after a closing block, which adds a block to an epoch that has ended
+    (P18).
+    """
 
     def due_ms(at: RaftState) -> int | None:
         return at.batching.due_ms(at.in_flight, at.batching.last_proposal_ms)
@@ -211,7 +228,7 @@ def raft_goes_on_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_epochs.test_an_entry_above_the_last_one_is_an_alarm_and_is_never_acknowledged))
 def raft_acknowledges_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
-    """A follower takes whatever its leader puts on a closing block."""
+    """Let a follower accept entries after a closing block."""
     honest = follower._contradiction
 
     def contradiction(at: RaftState, entry: Any, known: Any) -> str | None:
@@ -227,7 +244,9 @@ def raft_acknowledges_above_the_last_block(patch: pytest.MonkeyPatch) -> None:
     play(test_epochs.test_wherever_the_leader_dies_the_epoch_closes_once_or_not_yet, test_epochs.dies_when_all_have_it, False),
 )  # fmt: skip
 def last_block_is_not_taken_again(patch: pytest.MonkeyPatch) -> None:
-    """A later leader leaves the closing block under its old term: nobody may count it, and no block may stand on it."""
+    """Let a later leader keep the closing block's old term, so that the block can be neither
+    committed nor extended.
+    """
 
     def close_again(at: RaftState) -> bool:
         return True
@@ -237,7 +256,9 @@ def last_block_is_not_taken_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_epochs.test_an_old_terms_last_block_is_never_committed_by_counting))
 def old_acknowledgement_counts_for_the_last_block(patch: pytest.MonkeyPatch) -> None:
-    """The new leader asks from behind the closing block: who holds the old entry is counted for the new one (figure 8)."""
+    """Count followers that hold the old closing entry towards the new leader's copy of it (figure 8
+    of the Raft paper).
+    """
     honest = elections._become_leader
 
     def lead(at: RaftState, now_ms: int) -> None:
@@ -250,7 +271,9 @@ def old_acknowledgement_counts_for_the_last_block(patch: pytest.MonkeyPatch) -> 
 
 @mutant(play(test_epochs.test_the_time_of_a_last_block_that_is_taken_again_is_not_tested))
 def time_test_on_a_last_block_taken_again(patch: pytest.MonkeyPatch) -> None:
-    """It is as old as the first leader made it, and whoever lacks it refuses it: of three with one dead, nobody can lead."""
+    """Check the timestamp of an adopted closing block. Followers that lack it reject it as too old,
+    so three validators with one down cannot proceed.
+    """
     honest = log.Log.take_again
 
     def take_again(self: log.Log, term: View) -> Entry:
@@ -264,13 +287,15 @@ def time_test_on_a_last_block_taken_again(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_epochs.test_a_later_epoch_is_a_hint_and_an_earlier_one_is_silence))
 def terms_of_two_epochs_are_mixed(patch: pytest.MonkeyPatch) -> None:
-    """What was said in an old epoch moves the engine of the next one, whose terms begin again."""
+    """Let messages from an old epoch affect the next epoch's engine, whose terms restart."""
     patch.setattr(engine, "epoch_of", lambda message: 1)
 
 
 @mutant(play(test_epochs.test_the_next_engine_begins_in_term_zero_without_a_certificate_whatever_ended_the_last))  # fmt: skip
 def next_engine_believes_the_old_terms(patch: pytest.MonkeyPatch) -> None:
-    """The last certificate's term is taken for one of the new epoch: logs of members that know it and that do not never meet."""
+    """Treat the last certificate's term as a term of the new epoch, so that the logs of validators
+    with and without it never match.
+    """
     honest = engine.Raft.__init__
 
     def init(self: engine.Raft, setup: Any, crypto: Any, restored: Any, *rest: Any) -> None:
@@ -284,13 +309,17 @@ def next_engine_believes_the_old_terms(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_raft_epochs.test_who_was_put_out_while_it_was_down_learns_of_it_though_nobody_speaks_to_it, lab=test_raft_epochs.lab))  # fmt: skip
 def silence_is_not_asked_about(patch: pytest.MonkeyPatch) -> None:
-    """A member that was put out while it was down stands for election in its old epoch for ever."""
+    """Never query silent peers, so that a validator removed while it was down campaigns in its old
+    epoch forever.
+    """
     patch.setattr(elections, "_ask_around", lambda _: None)
 
 
 @mutant(play(test_raft_rollback.test_power_that_fails_while_it_asks_does_not_make_it_forget_the_question))  # fmt: skip
 def catching_up_hides_what_was_forgotten(patch: pytest.MonkeyPatch) -> None:
-    """A machine that was set back catches up while it asks, writes the guard's record, and starts again as if it had lost nothing."""
+    """Write the guard record while catching up during the rollback check, so that a rolled-back
+    machine restarts as if it had lost nothing.
+    """
     honest = RaftState.flush
 
     def flush(at: RaftState) -> None:
@@ -303,7 +332,9 @@ def catching_up_hides_what_was_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_raft_ledger.test_a_block_whose_finality_was_not_durable_is_still_in_the_log, lab=test_raft_ledger.lab))  # fmt: skip
 def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
-    """Two writes instead of one: after a crash between them the log begins behind a ledger that is not there (R11; fabric PR 3584)."""
+    """Write the log and the ledger separately, so that after a crash the log starts beyond the end
+    of the ledger (R11; fabric PR 3584).
+    """
 
     def carry_out(self: Replica, effect: Any, now_ms: int) -> Any:
         if isinstance(effect, PersistRecord):
@@ -316,7 +347,9 @@ def log_is_written_before_its_ledger(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_restarts.test_two_snapshots_in_a_row_leave_the_later_one))
 def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
-    """What was asked for first arrives last, and the log begins again where the ledger no longer stands (R13; etcd 18055)."""
+    """Apply an older snapshot that arrives after a newer one, which resets the log to below the
+    ledger's height (R13; etcd 18055).
+    """
 
     def hear(self: engine.Raft, event: Any, now_ms: int) -> None:
         if isinstance(event, CaughtUp):
@@ -327,12 +360,14 @@ def an_earlier_snapshot_follows_a_later_one(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(engine.Raft, "_dispatch", hear)
 
 
-# -- PBFT --------------------------------------------------------------------------------------------------------------
+# -- PBFT ------------------------------------------------------------------------------------------
 
 
 @mutant(scenario("pbft/prepared_poison_stops"))
 def poisoned_tip_does_not_stop(patch: pytest.MonkeyPatch) -> None:
-    """f+1 members execute a prepared tip otherwise, and the network goes on without it (P25)."""
+    """Let the network continue without a prepared tip that f+1 validators executed differently
+    (P25).
+    """
     honest = normal_case.on_disagree
 
     def on_disagree(at: Any, sender: NodeId, said: Any) -> None:
@@ -345,7 +380,7 @@ def poisoned_tip_does_not_stop(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(scenario("pbft/poison_block"), scenario("pbft/leader_ten_years_ahead"))
 def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
-    """PREPARE is for an order, whatever it results in, and whatever its time is (P15, P19)."""
+    """Send PREPARE for a block regardless of its execution result and its timestamp (P15, P19)."""
     honest = normal_case.on_validated
 
     def on_validated(at: Any, judged: Any) -> None:
@@ -360,7 +395,9 @@ def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
     seed(test_overfilling.LEADS),
 )
 def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
-    """A block is voted for however much it holds: one leader decides how long every member works (P21)."""
+    """Vote for blocks of any size, so that a leader controls how long every validator works
+    (P21).
+    """
 
     def lenient(state: Any, block: Any) -> RejectReason | None:
         fault = check_block(state, block)
@@ -371,7 +408,9 @@ def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_censorship_detection.test_a_leader_that_never_serves_one_bank_is_left_and_the_next_one_serves_it))  # fmt: skip
 def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
-    """A leader fills its blocks with payments of its friends, and nobody minds (P28)."""
+    """Disable censorship detection, so that a leader can fill its blocks with favoured payments
+    (P28).
+    """
     patch.setattr(censorship_detection.Fairness, "served_by", lambda *_: None)
 
 
@@ -381,7 +420,9 @@ def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def a_leader_owes_what_it_never_heard_of(patch: pytest.MonkeyPatch) -> None:
-    """Whatever came in here counts, sent on or not: who keeps a payment from the leader alone takes its view (P28)."""
+    """Count payments that were never forwarded against the leader, so that withholding a payment
+    from it forces a view change (P28).
+    """
     honest = censorship_detection.Fairness.sent_on
     patch.setattr(
         censorship_detection.Fairness, "sent_on", lambda at, _: honest(at, at.pool.arrived)
@@ -390,13 +431,17 @@ def a_leader_owes_what_it_never_heard_of(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_refuted_share.test_forged_copies_of_one_payment_do_not_hold_it_up))
 def forged_copies_have_the_banks_turn(patch: pytest.MonkeyPatch) -> None:
-    """A copy under a stranger's key is taken before the payment, in one block after the other (P28)."""
+    """Give copies signed with a stranger's key the bank's turn, so that they displace the real
+    payment in every block (P28).
+    """
     patch.setattr(pool, "UNKNOWN_BANK", -2)
 
 
 @mutant(play(test_state_machine.test_exactly_the_threshold_of_keys_signs))
 def more_signatures_than_needed(patch: pytest.MonkeyPatch) -> None:
-    """One signature too many is as good: a copy without it is ordered first, and the original is a duplicate (L5)."""
+    """Accept surplus signatures, so that a copy without them can be ordered first and make the
+    original a duplicate (L5).
+    """
     honest = authorization.meets_threshold
 
     def meets(account: Any, witnesses: Any) -> bool:
@@ -406,6 +451,6 @@ def more_signatures_than_needed(patch: pytest.MonkeyPatch) -> None:
 
 
 MODULE_MUTANTS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""
 
 __all__ = ["MODULE_MUTANTS", "MUTANTS"]

@@ -1,4 +1,4 @@
-"""Bugs of the turn of an epoch, planted on purpose, that the simulator's plays find while members change."""
+"""Mutants for epoch changes, which the simulator kills in runs that change the validator set."""
 
 from dataclasses import replace
 from typing import Any
@@ -22,7 +22,9 @@ from tests.unit.node.core import test_raft_epochs
 
 
 def a_leader_is_put_out() -> None:
-    """As `test_changing`'s own fixture plays it, with another seed: one in which whoever is put out has something to say in time."""
+    """Run the leader replacement from `test_changing` with another seed, in which the removed
+    leader has time to send a message.
+    """
     plan = test_changing.plan_with("pbft", "swap", leaver="leader", newcomer="wiped")
     test_changing.played(replace(plan, seed=plan.seed + 1))
 
@@ -32,9 +34,13 @@ def a_leader_is_put_out() -> None:
     play(test_raft_epochs.test_a_network_shrinks_to_one_member_and_grows_again, lab=test_raft_epochs.lab),
 )  # fmt: skip
 def who_was_put_out_counts_on(patch: pytest.MonkeyPatch) -> None:
-    """The next epoch's engine counts the founders beside its own members: who was put out leads and votes on, and two majorities
-    need not meet. Under Raft he stays silent all the same, since nobody answers him what his key has signed; what is left of the bug
-    is a majority that counts him, so it shows once the network has shrunk and cannot have one without him."""
+    """Include the genesis validators in the next epoch's set, so that a removed validator keeps
+    leading and voting, and two majorities may not intersect.
+
+    Under Raft the removed validator stays silent, because no peer answers its rollback check. It
+    still counts towards the majority, so the bug appears once the network has shrunk and cannot
+    reach a majority without it.
+    """
 
     def wider(ledger: Ledger, me: NodeId) -> Setup:
         setup = setup_of(ledger, me)
@@ -46,8 +52,9 @@ def who_was_put_out_counts_on(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_membership.test_one_change_closes_the_epoch_and_a_second_in_its_block_is_refused))  # fmt: skip
 def second_change_before_the_first_counts(patch: pytest.MonkeyPatch) -> None:
-    """Two changes begin from the same members, and only the later one is remembered: the sets that follow from either need not share
-    a quorum (R1; raft-dev, 2015)."""
+    """Apply two changes to the same validator set and keep only the later one, so that the
+    resulting quorums may not intersect (R1; raft-dev, 2015).
+    """
     for kind in (ChangeMembers, ActivateSpare):
         honest = state_machine._EXECUTED_BY[1][kind]
 
@@ -62,4 +69,4 @@ def second_change_before_the_first_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 EPOCHS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

@@ -1,4 +1,6 @@
-"""Bugs of rows that wait for the next write, planted on purpose: each lets something be said that no disk bears out."""
+"""Mutants for deferred writes, which let a node send statements that are not backed by data on its
+disk.
+"""
 
 from collections.abc import Sequence
 
@@ -18,13 +20,17 @@ from tests.unit.node.core.mempool import test_signing_on_demand as on_demand
     on_demand.test_who_is_asked_to_sign_for_what_it_holds_in_memory_writes_it_first,
 )
 def rows_that_wait_are_left_behind(patch: pytest.MonkeyPatch) -> None:
-    """A vote, or a signature that a batch is held, becomes durable without the bodies that came before it."""
+    """Persist a vote or a storage acknowledgement without the transaction bodies that preceded
+    it.
+    """
     patch.setattr(Step, "take_along", lambda step: None)
 
 
 @mutant(on_demand.test_nobody_signs_for_a_payment_whose_client_waits_for_its_receipt)
 def everybody_signs_for_everything(patch: pytest.MonkeyPatch) -> None:
-    """What is not asked is answered all the same: safe, and a write, a signature and a frame for nothing."""
+    """Acknowledge every batch, even when not asked. This is safe, but wastes a write, a signature
+    and a frame.
+    """
     honest = MemberIntake._begin_check
 
     def eager(
@@ -45,7 +51,9 @@ def everybody_signs_for_everything(patch: pytest.MonkeyPatch) -> None:
     test_restart.test_a_body_of_our_own_client_is_written_before_a_peer_is_told_that_we_hold_it,
 )
 def what_waits_for_company_counts_as_written(patch: pytest.MonkeyPatch) -> None:
-    """A payment's old row goes, or a peer is told that we hold it, while its new batch is in memory alone."""
+    """Treat a batch that is only in memory as written, so that a payment's old row is deleted or
+    its storage is acknowledged too early.
+    """
     honest = Batches.flush
 
     def patient(batches: Batches, now_ms: int, step: Step, force: bool = False) -> None:

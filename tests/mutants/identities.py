@@ -1,4 +1,6 @@
-"""Bugs of what a payment is called and who may say so, planted on purpose: strangers who take an id, and signatures with a twin."""
+"""Mutants for payment ids and signatures, which let a stranger use up an id or accept malleable
+signatures.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -23,7 +25,9 @@ from tests.unit.node.core.mempool import test_bad_bodies
 
 @mutant(play(test_bad_bodies.test_a_strangers_payment_under_the_same_id_takes_it_from_nobody, lab=test_bad_bodies.lab))  # fmt: skip
 def ids_are_global(patch: pytest.MonkeyPatch) -> None:
-    """An id is taken for every account: a stranger orders a cent under one that he has seen, and the payment is refused (L1)."""
+    """Make ids global instead of per account, so that a stranger can block a payment by paying a
+    cent under its id (L1).
+    """
 
     def check_all(
         checker: BodyChecker, raws: list[bytes], ids: Sequence[BodyId]
@@ -44,7 +48,9 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
     play(test_bad_bodies.test_a_strangers_signature_burns_neither_the_digest_nor_the_id, lab=test_bad_bodies.lab),
 )  # fmt: skip
 def a_wrong_key_takes_the_id(patch: pytest.MonkeyPatch) -> None:
-    """The id is taken before the keys are looked at: anybody burns another's payment by ordering it under a key of his own (L7)."""
+    """Consume the id before checking the keys, so that an attacker can block a payment by
+    submitting it under their own key (L7).
+    """
 
     def decide(working: WorkingSet, checked: Any, contracts: Any) -> Decision:
         decision = honest(working, checked, contracts)
@@ -58,7 +64,9 @@ def a_wrong_key_takes_the_id(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_keys.test_the_high_s_twin_of_a_genuine_signature_is_refused))
 def high_s_is_as_good(patch: pytest.MonkeyPatch) -> None:
-    """A check that normalises, as recovering the key does: some nodes take a signature that others refuse (L4)."""
+    """Normalise high-S signatures, as key recovery does, so that some nodes accept a signature that
+    others reject (L4).
+    """
 
     def verify(context: Any, signature: Any, digest: bytes, point: Any) -> int:
         low = ffi.new("secp256k1_ecdsa_signature *")
@@ -70,4 +78,4 @@ def high_s_is_as_good(patch: pytest.MonkeyPatch) -> None:
 
 
 IDENTITIES = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

@@ -1,4 +1,4 @@
-"""Bugs of payments that wait, planted on purpose: an interim receipt that is shown as the last word (L11)."""
+"""Mutants that present a held payment's interim receipt as final (L11)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ from tests.unit.wallet.test_client import World
 
 
 def paying(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
-    """A wallet's test among fake nodes."""
+    """Return a killer that runs a wallet test against fake nodes."""
 
     async def run(folder: Path) -> None:
         world = World(small_network(), folder)
@@ -47,7 +47,9 @@ def paying(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
     )
 )
 def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
-    """Scripts that ask for exit code 0 take a queued payment for a settled one."""
+    """Exit with code 0 for an interim receipt, so that scripts mistake a held payment for a settled
+    one.
+    """
     patch.setattr(verifier, "EXIT_INTERIM", EXIT_VERIFIED)
 
 
@@ -56,10 +58,10 @@ def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
     paying(test_interim.test_resolve_gives_it_as_interim_and_asks_on_for_who_has_the_transaction),
 )
 def wallet_ends_with_an_interim_receipt(patch: pytest.MonkeyPatch) -> None:
-    """The receipt verifies, so the wallet returns it as what became of the payment."""
+    """Make the wallet return a valid interim receipt as the payment's final outcome."""
     for module in (retry, outcome_lookup):
         patch.setattr(module, "Interim", type("Nothing", (), {}))
 
 
 INTERIM = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

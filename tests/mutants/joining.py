@@ -1,4 +1,4 @@
-"""Bugs of whoever gives or takes a snapshot, planted on purpose: something in it is believed that no certified value covers."""
+"""Mutants for snapshot transfer, which trust data that no certified value covers."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -24,7 +24,7 @@ from tests.unit.node.maintenance.join import test_joined, test_joining_lies, tes
 
 
 def lying(lie: str) -> Killer:
-    """A member tells this lie."""
+    """Return a killer that runs the join test in which a validator tells this lie."""
     test = test_joining_lies.test_a_lying_member_is_named_and_another_one_is_asked
     killer = found(play(test, lie, lab=test_joining_lies.lab))
     killer.__name__ = lie
@@ -32,7 +32,7 @@ def lying(lie: str) -> Killer:
 
 
 def found(killer: Killer) -> Killer:
-    """Whoever cannot join any more has found it, too."""
+    """Wrap a killer so that a failure to join also counts as killing the mutant."""
 
     def kill() -> None:
         try:
@@ -46,7 +46,9 @@ def found(killer: Killer) -> Killer:
 
 @mutant(lying("an outcome is left out"), lying("what took no id is left out"))
 def outlines_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
-    """Links and certificate hold, so outcomes are not asked for their root: a taken id is left out, and could be taken again."""
+    """Skip verifying an outline's outcomes against their root, so that a used id can be omitted and
+    used again.
+    """
 
     def check_outline(outline: BlockOutline) -> list[Outcome]:
         outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
@@ -57,13 +59,17 @@ def outlines_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(lying("a row is left out"), lying("two rows are swapped"))
 def state_is_not_held_against_its_root(patch: pytest.MonkeyPatch) -> None:
-    """Rows that decode are believed: money appears or disappears at whoever joined."""
+    """Trust any snapshot rows that decode, so that money appears or disappears on the joining
+    node.
+    """
     patch.setattr(snapshot_import, "check_state", lambda *given: b"")
 
 
 @mutant(found(test_procedure.test_the_state_stands_still_while_payments_settle))
 def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
-    """Each table is scanned when its turn comes: accounts of one height beside records of another."""
+    """Scan each table at a different time, so that a snapshot mixes accounts and records from
+    different heights.
+    """
     honest: Callable[..., CatchUpMessage] = Snapshots._begin
 
     def begin(self: Snapshots, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
@@ -83,7 +89,9 @@ def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(found(test_joined.test_a_false_set_of_members_is_refused_and_its_giver_named))
 def members_of_an_epoch_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
-    """Who votes next is believed whoever says it: a set of the giver's own certifies whatever follows."""
+    """Trust any claimed validator set, so that the snapshot's provider can certify later blocks
+    with its own keys.
+    """
 
     def learn(self: Epochs, members: EpochMembers, next_epoch: bytes) -> None:
         self._sets[Epoch(members.epoch)] = MemberSet.of(members, self._genesis.engine)
@@ -97,7 +105,9 @@ def an_observer_joins_in_chaos() -> None:
 
 @mutant(an_observer_joins_in_chaos)
 def a_torn_join_is_taken_for_a_whole_one(patch: pytest.MonkeyPatch) -> None:
-    """The word that the new ledger is ready is written before its rows: a power cut puts half of it in place."""
+    """Mark the new ledger as ready before writing its rows, so that a power failure installs an
+    incomplete ledger.
+    """
     honest = StagingFolder.open
 
     def begin(self: StagingFolder, *, anew: bool = False) -> WritableStore:
@@ -109,4 +119,4 @@ def a_torn_join_is_taken_for_a_whole_one(patch: pytest.MonkeyPatch) -> None:
 
 
 JOINING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

@@ -1,4 +1,4 @@
-"""What kills a mutant: a named test of the ordinary suite, or a seed of the simulator."""
+"""Helpers that turn a test, a simulator seed or a scenario into a function that kills a mutant."""
 
 import asyncio
 import inspect
@@ -21,7 +21,9 @@ SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
 def play(
     test: Callable[..., Any], *arguments: Any, lab: Any = None, **named: Any
 ) -> Callable[[], None]:
-    """Runs a test as pytest would, with the fixtures that these suites have and these arguments."""
+    """Return a killer that runs a test as pytest would, with the suite's fixtures and these
+    arguments.
+    """
 
     def kill() -> None:
         given: list[Any] = []
@@ -47,7 +49,7 @@ def play(
 
 
 def seed(number: int) -> Callable[[], None]:
-    """Plays a seed and raises what it found."""
+    """Return a killer that runs a simulator seed and raises any violation."""
 
     def kill() -> None:
         result = run_seed(number)
@@ -59,7 +61,9 @@ def seed(number: int) -> Callable[[], None]:
 
 
 def scenario(name: str) -> Callable[[], None]:
-    """A golden play: its expectations, the invariants and the specification kill; its transcript alone does not."""
+    """Return a killer that runs a golden scenario. Only its expectations, the invariants and the
+    specification can kill; a changed transcript cannot.
+    """
 
     def kill() -> None:
         Play.read(SCENARIOS / f"{name}.txt").perform()

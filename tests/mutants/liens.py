@@ -1,4 +1,4 @@
-"""Bugs around payments that wait, planted on purpose: money that comes twice, never, or to a thief."""
+"""Mutants for held payments, which pay funds twice, never, or to a thief."""
 
 import pytest
 
@@ -16,13 +16,15 @@ from tests.unit.contracts import test_holds
     )
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
-    """A payment waits, the payer gets other keys, and what the old one signed is let go all the same."""
+    """Release a held payment even though the key that signed it has since been replaced."""
     patch.setattr(holds, "meets_threshold", lambda *_: True)
 
 
 @mutant(play(test_holds.test_a_decision_counts_once_and_in_time, lab=test_holds.place))
 def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
-    """A record that the block deleted is read from the parent's state again: a payment is let go and denied in one block."""
+    """Read a record that the block deleted from the parent state, so that a payment can be both
+    released and denied in one block.
+    """
 
     def record(working: WorkingSet, key: bytes) -> bytes | None:
         return working.written.get(key) or working.state.record(key)
@@ -38,7 +40,9 @@ def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def raise_closes_the_window_of_what_waits(patch: pytest.MonkeyPatch) -> None:
-    """The block of a raise runs nothing of its level, and closes windows all the same: what stands in them waits for ever."""
+    """Close expiry windows in a protocol upgrade's block, which skips its level's processing, so
+    that their held payments never end.
+    """
     honest = state_machine.window_records
     patch.setattr(
         state_machine,
@@ -50,4 +54,4 @@ def raise_closes_the_window_of_what_waits(patch: pytest.MonkeyPatch) -> None:
 
 
 LIENS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

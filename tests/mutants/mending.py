@@ -1,4 +1,4 @@
-"""Bugs of whoever gives a ledger away or makes it again, planted on purpose: a state that no block made, and a vote that is forgotten."""
+"""Mutants for snapshots and ledger repair, which serve uncertified state or forget a vote."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,7 +23,9 @@ from tests.unit.node.maintenance.stage import grown, stored
 
 @mutant(found(test_procedure.test_what_was_executed_and_is_not_final_is_in_no_snapshot))
 def snapshot_ahead_of_the_log(patch: pytest.MonkeyPatch) -> None:
-    """A member gives away the state that it has executed, with blocks that may never be final, under the last certificate."""
+    """Serve executed state, including blocks that may never become final, under the last
+    certificate.
+    """
     honest = Snapshots._begin
 
     def begin(self: Snapshots, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
@@ -58,15 +60,19 @@ def a_disk_is_mended_in_chaos() -> None:
 
 @mutant(a_disk_is_mended_in_chaos, promises_come_along)
 def repair_forgets_what_the_key_has_signed(patch: pytest.MonkeyPatch) -> None:
-    """The new ledger has no guard record: the member may prepare another block where it has prepared one."""
+    """Drop the guard record during a repair, so that the validator may prepare a conflicting
+    block.
+    """
     repair_forgets(patch, schema.GUARD)
 
 
 @mutant(promises_come_along)
 def repair_forgets_what_the_engine_has_promised(patch: pytest.MonkeyPatch) -> None:
-    """The new ledger has no consensus record: the certificate that this member alone may hold is not shown in the next view."""
+    """Drop the consensus record during a repair, so that a certificate that only this validator
+    holds is missing from the next view change.
+    """
     repair_forgets(patch, schema.ENGINE)
 
 
 MENDING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

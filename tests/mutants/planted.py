@@ -1,7 +1,9 @@
-"""Bugs that others made, or that a review of this design found, planted on purpose (see `test_mutants`).
+"""The registry of mutants: deliberately planted bugs, taken from other projects or from a review of
+this design (see `test_mutants`).
 
-Each says what it is, how to plant it, and which named test or seed must find it. A mutant that survives says where our tests are
-blind; so it is mended by a better test, never by taking the mutant out.
+Each mutant has a description, a function that plants it, and the tests or seeds that must kill it.
+A surviving mutant reveals a gap in the tests. Fix it by improving a test, never by removing the
+mutant.
 """
 
 import dataclasses
@@ -66,7 +68,9 @@ MUTANTS: list[Mutant] = []
 
 
 def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
-    """Registers a plant under its function's name, with its docstring as story."""
+    """Return a decorator that registers a mutant under its function's name, with the docstring as
+    its description.
+    """
 
     def register(plant: Plant) -> Plant:
         MUTANTS.append(Mutant(plant.__name__, (plant.__doc__ or "").strip(), plant, killers))
@@ -75,7 +79,7 @@ def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
     return register
 
 
-# -- the double-sign guard and the peers' memory ---------------------------------------------------------------------------
+# -- rollback detection ----------------------------------------------------------------------------
 
 
 @mutant(
@@ -88,17 +92,21 @@ def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
     play(test_set_back.test_a_machine_that_is_set_back_halts_before_it_signs, "raft"),
 )
 def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
-    """A machine that was set back, guard and database together, votes from its old memory (P17)."""
+    """Skip the rollback check, so that a machine whose guard and database were both rolled back
+    votes from outdated state (P17).
+    """
     patch.setattr(rollback_detection, "begin", lambda *_: None)
 
 
 @mutant(play(test_rollback_detection.test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar))  # fmt: skip
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
-    """One liar stops every member that restarts."""
+    """Trust peers' unverified claims about what this key signed, so that one Byzantine peer halts
+    every validator that restarts.
+    """
     patch.setattr(rollback_detection, "has_valid_signature", lambda *_: True)
 
 
-# -- durability --------------------------------------------------------------------------------------------------------
+# -- durability ------------------------------------------------------------------------------------
 
 
 @mutant(
@@ -107,7 +115,7 @@ def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     seed(3),
 )
 def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
-    """A vote or an acknowledgement leaves at once (etcd 14370, PySyncObj)."""
+    """Send a vote or an acknowledgement before it is durable (etcd 14370, PySyncObj)."""
 
     def promise(
         self: effect_collector.Step, channel: Any, payload: bytes, to: NodeId | None = None
@@ -119,7 +127,7 @@ def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_view_change.test_what_is_said_again_is_a_promise_again), seed(3))
 def repeated_statements_do_not_wait(patch: pytest.MonkeyPatch) -> None:
-    """What is said again leaves before the record that it rests on is durable."""
+    """Retransmit a statement before the record that it depends on is durable."""
     promised = state.PbftState.send_after_sync
 
     def promise(self: state.PbftState, message: Any, to: NodeId | None = None) -> None:
@@ -133,7 +141,7 @@ def repeated_statements_do_not_wait(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_restart.test_a_member_does_not_count_its_own_vote_before_it_is_durable))
 def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
-    """The engine hears its promises when it makes them, not when they are on the disk."""
+    """Deliver a validator's votes to its own engine before they are durable."""
     carried_out = replica.Replica._carry_out
 
     def carry_out(self: replica.Replica, effect: Any, now_ms: int) -> Any:
@@ -150,13 +158,17 @@ def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
     play(test_restart.test_a_guard_behind_its_database_catches_up_before_anything_leaves), seed(87)
 )
 def guard_stays_behind_after_a_crash(patch: pytest.MonkeyPatch) -> None:
-    """After a crash between database and guard the key's own record is not brought up."""
+    """Leave the guard file outdated after a crash between the database write and the guard
+    write.
+    """
     patch.setattr(replica.recovery, "guard_to_repeat", lambda *_: None)
 
 
 @mutant(play(test_restart.test_a_batch_that_is_sent_on_while_it_is_read_back_keeps_its_row))
 def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
-    """A batch that is read back and brings nothing new is deleted, whoever else rests on its row."""
+    """Delete a reloaded batch that contains nothing new, even though other transactions depend on
+    its row.
+    """
     plain = DiskIntake.on_checked
 
     def from_disk(self: DiskIntake, origin: Any, verdicts: Any, to: effect_collector.Step) -> None:
@@ -171,7 +183,9 @@ def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(seed(19), seed(34))
 def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
-    """fsync says yes and keeps nothing of every third write (ATC '20). The checkers must see it; the nodes cannot."""
+    """Drop every third write while fsync reports success (ATC '20). The nodes cannot detect this,
+    so the checkers must.
+    """
     honest = MemoryStore.write
     count = [0]
 
@@ -183,7 +197,7 @@ def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(MemoryStore, "write", write)
 
 
-# -- votes and the guard -----------------------------------------------------------------------------------------------
+# -- votes and the guard ---------------------------------------------------------------------------
 
 
 @mutant(
@@ -193,13 +207,17 @@ def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
     play(test_double_sign_guard.test_the_chain_rule_survives_a_restart),
 )
 def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
-    """Everything may be signed, and nothing is remembered (CometBFT ADR-056)."""
+    """Disable the double-sign guard, so that it allows everything and records nothing (CometBFT
+    ADR-056).
+    """
     test_explorer.guard_not_consulted(patch)
 
 
 @mutant(play(test_double_sign_guard.test_kinds_and_heights_do_not_stand_in_each_others_way))
 def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
-    """'Lower position: refuse' blocks the pipeline: COMMIT(1) after PREPARE(2)."""
+    """Make the guard refuse any lower position, which blocks the pipeline at COMMIT(1) after
+    PREPARE(2).
+    """
     vacant = double_sign_guard.Guard._vacant
 
     def stricter(
@@ -213,13 +231,13 @@ def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_double_sign_guard.test_joining_a_view_by_whatever_message_raises_the_floor))
 def joining_a_view_keeps_the_floor(patch: pytest.MonkeyPatch) -> None:
-    """A member that joined by a new view may still sign in the old one."""
+    """Let a validator that joined through a NEW-VIEW keep signing in the old view."""
     patch.setattr(double_sign_guard.Guard, "join", lambda *_: None)
 
 
 @mutant(play(test_normal_case.test_votes_of_two_views_never_add_up))
 def votes_of_two_views_add_up(patch: pytest.MonkeyPatch) -> None:
-    """Equal votes of views 2 and 3 are pooled into one certificate."""
+    """Combine matching votes from different views into one certificate."""
     heard = normal_case.on_vote
 
     def on_vote(at: state.PbftState, sender: NodeId, vote: Vote) -> None:
@@ -231,19 +249,21 @@ def votes_of_two_views_add_up(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_normal_case.test_five_members_do_not_decide_with_three_votes))
 def quorum_of_2f_plus_1(patch: pytest.MonkeyPatch) -> None:
-    """With five members {a,b,c} and {c,d,e} share only c."""
+    """Use 2f+1 as the quorum, so that with five validators {a,b,c} and {c,d,e} share only c."""
     patch.setattr(state, "quorum_of", lambda members: 2 * ((members - 1) // 3) + 1)
 
 
 @mutant(play(test_normal_case.test_a_child_of_another_parent_gets_no_prepare))
 def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
-    """A leader certifies 1, then 2' on 1': PREPARE(2') would imply what nobody prepared."""
+    """Prepare a block on a different parent. If a leader certifies 1 and then 2' on 1', PREPARE(2')
+    implies a block that was never prepared.
+    """
     test_explorer.prepare_for_a_child_of_another_parent(patch)
 
 
 @mutant(play(test_normal_case.test_prepares_do_not_count_as_commits))
 def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
-    """A prepared certificate is taken for a decision: the fast path that breaks the view change."""
+    """Treat a prepared certificate as a commit, a shortcut that breaks the view change."""
     prepared = normal_case._on_prepared
 
     def on_prepared(at: state.PbftState, certificate: Certificate) -> None:
@@ -253,31 +273,37 @@ def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(normal_case, "_on_prepared", on_prepared)
 
 
-# -- the view change ---------------------------------------------------------------------------------------------------
+# -- the view change -------------------------------------------------------------------------------
 
 
 @mutant(play(test_view_change.test_of_one_view_the_tip_is_the_highest))
 def tip_by_view_alone(patch: pytest.MonkeyPatch) -> None:
-    """View 0 commits 1 and 2; a member that knows 1 only decides the tip; 2 is replaced."""
+    """Select the tip by view alone. If view 0 commits blocks 1 and 2, a validator that knows only 1
+    can set the tip, and 2 is replaced.
+    """
     tip_of = test_explorer.largest(lambda certificate: certificate.view)
     patch.setattr(view_change, "tip_of", tip_of)
 
 
 @mutant(play(test_view_change.test_a_later_view_outranks_a_greater_height))
 def tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
-    """View 0 prepares 1 and 2, view 1 commits another 1; view 2 takes the stale 2."""
+    """Select the tip by height first. If view 0 prepares blocks 1 and 2, and view 1 commits another
+    1, view 2 picks the stale 2.
+    """
     test_explorer.tip_by_height_first(patch)
 
 
 @mutant(play(test_view_change.test_a_leader_dies_when_it_alone_knows_that_a_block_is_final))
 def prepared_request_lost_in_a_view_change(patch: pytest.MonkeyPatch) -> None:
-    """View changes show no prepared certificate (indy-plenum PR 1268)."""
+    """Omit the prepared certificate from view changes (indy-plenum PR 1268)."""
     test_explorer.view_changes_show_nothing(patch)
 
 
 @mutant(play(test_view_change.test_a_member_that_committed_and_then_prepared_nothing_shows_its_commit_certificate))  # fmt: skip
 def view_change_omits_the_commit_certificate(patch: pytest.MonkeyPatch) -> None:
-    """Once a block is known committed its certificate is shown no more; only that member knew."""
+    """Omit a committed block's certificate from view changes, even if only this validator has
+    it.
+    """
     signed = view_change.signed_change
 
     def omit(at: state.PbftState, view: Any, certificate: Certificate | None) -> ViewChange:
@@ -289,13 +315,15 @@ def view_change_omits_the_commit_certificate(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_view_change.test_a_new_view_shows_q_view_changes))
 def new_view_of_too_few(patch: pytest.MonkeyPatch) -> None:
-    """Two view changes of four open a view."""
+    """Accept a new view with only two of four view changes."""
     patch.setattr(view_change, "_justified", lambda *_: True)
 
 
 @mutant(play(test_view_change.test_a_view_change_with_a_certificate_that_is_none_does_not_count))
 def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
-    """One liar's certificate becomes everybody's tip."""
+    """Skip verifying the certificates in view changes, so that a forged one becomes every
+    validator's tip.
+    """
     patch.setattr(view_change, "genuine_certificate", lambda *_: True)
 
 
@@ -303,7 +331,9 @@ def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
     play(test_normal_case.test_a_proposal_is_judged_as_fresh_and_a_tip_that_is_carried_over_is_not)
 )
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
-    """A block that was prepared grows old, and no view can finish it (indy-plenum 1488)."""
+    """Check the timestamp of carried-over blocks, so that no view can commit a prepared block once
+    it is old (indy-plenum 1488).
+    """
     patch.setattr(
         normal_case,
         "ValidateBlock",
@@ -313,7 +343,9 @@ def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_normal_case.test_the_age_of_a_view_is_counted_from_the_last_certificate))
 def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
-    """At view 1,000 a leader may freeze time for hours."""
+    """Scale the timestamp tolerance by the absolute view number, so that at view 1,000 a leader can
+    freeze block time for hours.
+    """
     patch.setattr(
         normal_case,
         "ValidateBlock",
@@ -323,7 +355,9 @@ def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_view_change.test_one_member_gone_ahead_alone_counts_as_gone))
 def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
-    """Two wait for view 1, one has gone on to 2, one is dead: they wait for ever."""
+    """Ignore view changes for higher views. With two validators waiting for view 1, one in view 2
+    and one down, the network deadlocks.
+    """
     opened = view_change._open
 
     def open_(at: state.PbftState, now_ms: int) -> None:
@@ -338,7 +372,9 @@ def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
     *(play(test_view_change.test_after_a_blackout_everybody_leaves_again, down) for down in (2, 3))
 )
 def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None:
-    """Nobody counts itself, no q view changes come together, nobody's timer runs."""
+    """Forget a validator's own view change on restart, so that q view changes are never collected
+    and no timer runs.
+    """
     began = core.Pbft.__init__
 
     def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
@@ -352,7 +388,9 @@ def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None
 
 @mutant(play(test_view_change.test_a_restarted_leader_hands_its_view_on))
 def restarted_leader_goes_on(patch: pytest.MonkeyPatch) -> None:
-    """It proposes again in a view in which it may have proposed something else."""
+    """Let a restarted leader propose in a view in which it may already have proposed a different
+    block.
+    """
     began = core.Pbft.__init__
 
     def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
@@ -364,7 +402,9 @@ def restarted_leader_goes_on(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_early_proposals.test_the_first_proposal_of_a_view_waits_for_the_disk))
 def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """A leader that proposes before its disk knows that it is in this view leads it again after a restart, with another block."""
+    """Let a leader propose before its view is durable, so that after a restart it leads the same
+    view with a different block.
+    """
 
     def propose_early(state: Any, message: Any, to: NodeId | None = None) -> None:
         early = isinstance(message, Proposal)
@@ -379,7 +419,9 @@ def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
-    """A leader whose view is opened again, by its peers or by itself, begins it anew: two proposals for one height."""
+    """Let a leader start over when it or its peers reopen its view, which produces two proposals
+    for one height.
+    """
     honest = state.PbftState.begin_view
 
     def forgetful(self: state.PbftState, view: View, active: bool) -> None:
@@ -391,17 +433,19 @@ def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_normal_case.test_a_leader_that_is_alone_wakes_for_nothing), seed(26))
 def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
-    """An isolated member asks for one tick after the other."""
+    """Leave an isolated validator's deadline in the past, so that it requests ticks in a busy
+    loop.
+    """
     patch.setattr(state.PbftState, "reaches_quorum", property(lambda _: True))
     patch.setattr(view_change, "start_view_change", lambda *_: None)
 
 
-# -- the ledger --------------------------------------------------------------------------------------------------------
+# -- the ledger ------------------------------------------------------------------------------------
 
 
 @mutant(play(test_validation.test_a_block_that_orders_something_again_is_refused), seed(1))
 def exactly_once_off(patch: pytest.MonkeyPatch) -> None:
-    """What was ordered is ordered again: the same receipt twice, the money twice."""
+    """Disable duplicate detection, so that a transaction is ordered and paid twice."""
     patch.setattr(state_machine, "_ordering_fault", lambda *_: None)
     patch.setattr(block_builder.BlockBuilder, "_orderable", lambda self, bodies, *_: bodies)
     patch.setattr(client_intake, "known_outcome", lambda *_: None)
@@ -427,13 +471,15 @@ PLAIN_TRANSFER = state_machine._EXECUTED_BY[1][Transfer]
 
 @mutant(seed(1))
 def one_cent_too_many(patch: pytest.MonkeyPatch) -> None:
-    """Conservation off by one: our own invariant halts the node before it signs."""
+    """Credit one cent too much. The node's conservation invariant must halt it before it signs."""
     patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
 
 
 @mutant(seed(1))
 def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
-    """The same with the invariant switched off: the simulator's own sums find it."""
+    """Credit one cent too much with the node's invariant disabled. The simulator's model must
+    detect it.
+    """
     patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
     patch.setattr(state_machine, "check_supply", lambda *_: None)
     patch.setattr(invariants, "check_supply", lambda *_: None)
@@ -441,7 +487,9 @@ def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_catch_up.test_a_hostile_answer_moves_and_stops_nobody, test_catch_up.other_transactions, lab=test_catch_up.lab), seed(78))  # fmt: skip
 def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
-    """A peer answers with genuine headers and other bodies, and the honest node halts."""
+    """Skip verifying fetched transactions, so that a peer halts an honest node by sending genuine
+    headers with other bodies.
+    """
 
     class Anything(bytes):
         __hash__ = bytes.__hash__
@@ -457,13 +505,17 @@ def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_pool.test_the_first_look_finds_all_that_is_overdue), seed(8))
 def expired_transactions_stay(patch: pytest.MonkeyPatch) -> None:
-    """After a restart the pool is never swept: what is overdue is owed for ever, and views change without end."""
+    """Never remove expired transactions from the mempool, so that after a restart they stay overdue
+    and cause endless view changes.
+    """
     patch.setattr(Mempool, "expired", lambda *_: [])
 
 
 @mutant(play(test_accounts.test_no_older_version_comes_back_when_a_newer_one_is_forgotten), seed(7))
 def fetched_rows_outlive_their_block(patch: pytest.MonkeyPatch) -> None:
-    """A row that was fetched for one block, and not asked for, is taken for the account after the next block has changed it."""
+    """Keep an unused prefetched account row after the next block changes the account, and serve it
+    as current.
+    """
     honest = Accounts.update
 
     def update(self: Accounts, changed: Mapping[bytes, Account]) -> None:
@@ -476,11 +528,11 @@ def fetched_rows_outlive_their_block(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(seed(72))
 def far_deadlines_are_taken_in(patch: pytest.MonkeyPatch) -> None:
-    """A hostile member hands on a deadline ten years ahead."""
+    """Accept a transaction that a Byzantine validator forwards with a deadline ten years ahead."""
     patch.setattr(MemberIntake, "_deadline_ms_max", lambda *_: 2**63)
 
 
-# -- members -----------------------------------------------------------------------------------------------------------
+# -- validator set changes -------------------------------------------------------------------------
 
 
 @mutant(
@@ -490,13 +542,17 @@ def far_deadlines_are_taken_in(patch: pytest.MonkeyPatch) -> None:
     ),
 )
 def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:
-    """What stands on the block that changes the members is proposed and voted for by the old ones (P18)."""
+    """Let the old validators propose and vote on blocks after the one that changes the validator
+    set (P18).
+    """
     patch.setattr(state.PbftState, "closes", lambda *_: False)
 
 
 @mutant(play(test_epoch_change.test_a_spare_waits_for_its_epoch))
 def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
-    """A spare takes part as soon as it runs: with its old id the bank has two votes, and quorums do not intersect (P27)."""
+    """Let a spare vote before its epoch begins, so that its bank has two votes and quorums may not
+    intersect (P27).
+    """
 
     def engine(name: str, setup: engine_api.Setup, *rest: Any) -> engine_api.Engine:
         keys = {**setup.vote_keys, setup.me: bytes(32)}
@@ -508,7 +564,9 @@ def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_engine_epochs.test_the_next_epoch_begins_with_no_view_and_no_certificate))
 def certificate_of_the_old_epoch_is_carried_over(patch: pytest.MonkeyPatch) -> None:
-    """The next epoch's engine shows the closing block's certificate, which its members cannot check: no view ever opens."""
+    """Carry the closing block's certificate into the next epoch, whose validators cannot verify it,
+    so that no view ever opens.
+    """
     begun = core.Pbft.__init__
 
     def begin(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
@@ -520,5 +578,7 @@ def certificate_of_the_old_epoch_is_carried_over(patch: pytest.MonkeyPatch) -> N
 
 @mutant(play(test_membership.test_no_id_is_used_twice))
 def retired_ids_come_back(patch: pytest.MonkeyPatch) -> None:
-    """A bank rejoins under its old id after its disk was lost: it signs again what it has forgotten."""
+    """Let a bank rejoin under a retired id after losing its disk, so that it signs at positions
+    that it has forgotten.
+    """
     patch.setattr(membership, "_used_ids", lambda now: {each.id for each in now.members})

@@ -1,4 +1,6 @@
-"""A bug of the wallet, planted on purpose: a refusal that a liar and an honest member's clock agree on is believed."""
+"""A wallet mutant that trusts a "past deadline" refusal from a Byzantine validator and an honest
+validator's clock.
+"""
 
 import pytest
 
@@ -18,7 +20,9 @@ async def a_liar_keeps_one_of_many(world: World) -> None:
 
 @mutant(paying(a_liar_keeps_one_of_many))
 def a_refusal_as_late_ends_the_search(patch: pytest.MonkeyPatch) -> None:
-    """The wallet says that nobody took the payment, the app pays again, and the liar hands in the first."""
+    """Report a payment as not accepted after a "past deadline" refusal. The application pays again,
+    and the Byzantine validator submits the first payment.
+    """
     honest = Tracker.refused
 
     def believing(self: Tracker, node: str, why: NotTaken | Denied) -> WalletError | None:
@@ -31,4 +35,4 @@ def a_refusal_as_late_ends_the_search(patch: pytest.MonkeyPatch) -> None:
 
 
 REFUSALS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

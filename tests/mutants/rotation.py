@@ -1,4 +1,6 @@
-"""Bugs around keys that are replaced, planted on purpose: what an account may do is its payment's fate, never the block's."""
+"""Mutants for key rotation. An account's keys must determine a payment's outcome, never a block's
+validity.
+"""
 
 import pytest
 
@@ -22,7 +24,9 @@ from tests.unit.node.core import test_key_rotation
     )
 )
 def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
-    """A block replaces a key, the next is already proposed with a payment by the old one: honest leaders are refused in a loop (P20)."""
+    """Invalidate a block that has a payment signed with a key replaced in the previous block, so
+    that honest leaders are rejected repeatedly (P20).
+    """
 
     def strict(state: StateReader, block: BlockInput) -> RejectReason | None:
         for checked in block.transactions:
@@ -41,7 +45,9 @@ def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def state_decides_which_bodies_are_taken(patch: pytest.MonkeyPatch) -> None:
-    """A member throws away what its own ledger would reject, and so never has the bodies of a valid block (P20)."""
+    """Discard transactions that the local ledger would reject, so that a validator never has all
+    the bodies of a valid block (P20).
+    """
     honest = Batches.add_stored
 
     def picky(batches: Batches, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
@@ -55,4 +61,4 @@ def state_decides_which_bodies_are_taken(patch: pytest.MonkeyPatch) -> None:
 
 
 ROTATION = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

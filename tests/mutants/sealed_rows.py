@@ -1,4 +1,6 @@
-"""Bugs of data folders and files, planted on purpose: nonces that come again, rows and files that may move, keys and names forgotten too early."""
+"""Mutants for encrypted storage: nonce reuse, rows and files that can be swapped, and keys and row
+names that are forgotten too early.
+"""
 
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -29,7 +31,7 @@ from tests.unit.node.storage import (
 
 
 def in_a_folder(test: Callable[[Path], None]) -> Killer:
-    """Runs a test of a folder in one of its own."""
+    """Return a killer that runs a test in a temporary directory."""
 
     def kill() -> None:
         with tempfile.TemporaryDirectory() as folder:
@@ -44,7 +46,9 @@ def in_a_folder(test: Callable[[Path], None]) -> Killer:
 
 @mutant(in_a_folder(test_sealed.test_batches_of_one_life_never_share_a_nonce))
 def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
-    """The counter is the row's place in its batch: only the salt keeps nonces apart, so the bound is that of 64 random bits."""
+    """Restart the nonce counter in each batch, so that only the 64-bit random salt keeps nonces
+    distinct.
+    """
     honest = RowEncryptor.sealed
 
     def sealed(
@@ -58,7 +62,7 @@ def counter_begins_anew_with_each_batch(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(in_a_folder(test_sealed.test_a_restart_begins_a_new_key))
 def restart_goes_on_with_the_newest_key(patch: pytest.MonkeyPatch) -> None:
-    """A life begins with the data key of the last one, whose counter it does not know."""
+    """Reuse the previous process's data key after a restart, without knowing its nonce counter."""
     honest = Keyring.add_data_key
 
     def add_data_key(self: Keyring) -> tuple[int, bytes]:
@@ -71,7 +75,9 @@ def restart_goes_on_with_the_newest_key(patch: pytest.MonkeyPatch) -> None:
     in_a_folder(test_sealed.test_a_row_under_a_wrong_name_is_refused_though_our_own_key_sealed_it)
 )
 def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
-    """Two names that collide, or a bug of ours, show one row under the other's name."""
+    """Skip comparing the name stored inside a row, so that a collision or a bug returns one row
+    under another's name.
+    """
 
     def get(self: SealedStore, key: bytes) -> bytes | None:
         hidden = self._names.opaque(key)
@@ -83,7 +89,7 @@ def name_inside_is_not_compared(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(in_a_folder(test_sealed.test_rows_that_were_swapped_or_copied_to_another_name_are_refused))
 def rows_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
-    """The associated data is empty, and nothing looks at the name inside."""
+    """Encrypt rows with empty associated data, and skip comparing the name stored inside."""
     honest_seal, honest_open = RowEncryptor.sealed, RowDecryptor.opened
 
     def sealed(
@@ -120,7 +126,9 @@ class _Unbound(RowKeyHasher):
 
 @mutant(in_a_folder(test_key_rotation.test_a_rekeying_during_a_write_loses_no_row))
 def walk_asks_twice_which_keys_retire(patch: pytest.MonkeyPatch) -> None:
-    """A change of keys arrives in the middle of a write: the walk passes over rows under the key in use, then forgets it."""
+    """Re-read the retiring keys during a write, so that a concurrent key rotation deletes a key
+    whose rows were skipped.
+    """
     honest = SealedStore._walk
 
     def walk(
@@ -136,13 +144,15 @@ def walk_asks_twice_which_keys_retire(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(test_segment_files.test_every_file_has_a_data_key_of_its_own)
 def files_share_a_data_key(patch: pytest.MonkeyPatch) -> None:
-    """The nonce is always zeros: two files under one key show what their contents have in common."""
+    """Encrypt all files with one data key. The nonce is always zero, so this leaks the similarities
+    between files.
+    """
     patch.setattr(segment_files, "os", SimpleNamespace(urandom=bytes))
 
 
 @mutant(test_segment_files.test_a_file_in_another_ones_place_does_not_open)
 def files_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
-    """A segment may be put in another's place."""
+    """Do not bind segment files to their names, so that one can be substituted for another."""
 
     def nameless(key: bytes) -> SimpleNamespace:
         honest = AESGCM(key)
@@ -156,7 +166,9 @@ def files_are_not_bound_to_their_names(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(in_a_folder(test_bloom_filter.test_no_row_of_an_earlier_life_is_taken_for_absent))
 def ids_of_before_the_start_are_forgotten(patch: pytest.MonkeyPatch) -> None:
-    """The filter answers before it has read what is on the disk: a payment of yesterday could be ordered once more."""
+    """Query the Bloom filter before it has loaded from disk, so that an earlier payment could be
+    ordered again.
+    """
 
     def lacking(self: NameFilter, names: Collection[bytes]) -> set[bytes]:
         self._bits = self._bits or self._coming
@@ -168,7 +180,9 @@ def ids_of_before_the_start_are_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_resident_table.test_a_row_of_the_journal_stays_until_every_page_holds_it))
 def journal_is_cut_at_the_newest_page(patch: pytest.MonkeyPatch) -> None:
-    """What the page just written holds leaves the journal, which had accounts of other pages as well."""
+    """Truncate the journal at the page just written, which loses the entries for accounts on other
+    pages.
+    """
     honest = ResidentTable._write_page
 
     def write_page(self: ResidentTable, below: dict[bytes, bytes | None]) -> None:
@@ -181,10 +195,12 @@ def journal_is_cut_at_the_newest_page(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_page_files.test_a_write_that_never_ended_changes_nothing))
 def page_is_written_over_itself(patch: pytest.MonkeyPatch) -> None:
-    """A page has one file: a crash before the batch is durable leaves the new page under the old number, or half of it."""
+    """Overwrite a page's file in place, so that a crash before the batch is durable leaves a new or
+    partial page under the old number.
+    """
     honest = RowFiles._path
     patch.setattr(RowFiles, "_path", lambda self, key, which: honest(self, key, 0))
 
 
 SEALED = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

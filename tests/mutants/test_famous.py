@@ -1,6 +1,5 @@
-"""The table of famous bugs, row by row: planted here, and found by a named test. No row is left out.
-
-A row names its mutants.
+"""Tests that every row in the table of well-known bugs has mutants, and that a named test kills
+them.
 """
 
 import pytest
@@ -105,7 +104,7 @@ ALSO_BY_A_PLAY = {
     "left_one_block_too_late": "pbft/full_but_unfair",
     "left_one_block_too_early": "pbft/full_but_unfair",
 }
-"""Mutants that have a killer among the unit tests, and that their golden play must kill as well."""
+"""Mutants that a unit test kills, and that their golden scenario must also kill."""
 
 
 @pytest.mark.parametrize("name", ALSO_BY_A_PLAY)

@@ -1,4 +1,6 @@
-"""Every planted bug is found by the test that is named for it, and by nothing that the mutant itself broke: unplanted, it passes."""
+"""Tests that each mutant is killed by its named tests, and that those tests pass without the
+mutant.
+"""
 
 import pytest
 
@@ -43,7 +45,9 @@ def test_a_planted_bug_is_found(
 
 
 KILLERS = {name: killer for _, killer in CASES if not (name := killer.__name__).startswith("seed ")}
-"""Those that nothing else runs just so. The seeds are among the first that `tests/sim/test_seeds.py` plays in its chunks."""
+"""The killers that no other test runs in the same form. Seeds are excluded because
+`tests/sim/test_seeds.py` runs them.
+"""
 
 
 @pytest.mark.parametrize("name", KILLERS)
@@ -52,7 +56,7 @@ def test_the_test_that_finds_it_passes_without_it(name: str) -> None:
 
 
 def test_the_bugs_that_this_design_must_not_have_are_all_planted() -> None:
-    """The list that the design names; a mutant may be added, none may be lost."""
+    """The design requires these mutants. More may be added, but none of these may be removed."""
     assert {mutant.name for mutant in MUTANTS} >= {
         "promise_released_before_durability",
         "guard_not_consulted",

@@ -1,4 +1,6 @@
-"""Bugs that leave somebody waiting for ever, planted on purpose: for words that are equal, for a lock, for a height that nobody has."""
+"""Liveness mutants, which wait forever for matching messages, a lock, or a height that no node
+has.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -20,7 +22,9 @@ from tests.unit.node.core.sync import test_catch_up
     play(test_view_change.test_of_one_view_the_tip_is_the_highest),
 )
 def new_view_waits_for_equal_view_changes(patch: pytest.MonkeyPatch) -> None:
-    """A leader opens its view once q members show the same certificate. They never do, where one was ahead (P2; indy-plenum 1506)."""
+    """Open a view only when q view changes carry the same certificate, which never happens if one
+    validator is ahead (P2; indy-plenum 1506).
+    """
 
     def open_(at: state.PbftState, now_ms: int) -> None:
         shown = [each.certificate and each.certificate.link for each in at.changes.values()]
@@ -33,7 +37,9 @@ def new_view_waits_for_equal_view_changes(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_view_change.test_a_later_view_outranks_a_greater_height))
 def lock_is_never_released(patch: pytest.MonkeyPatch) -> None:
-    """Whoever has seen a block prepared votes for no other one, whatever a later view decides (P5; IBFT, arXiv 1901.07160)."""
+    """Lock a validator on a prepared block permanently, regardless of later views (P5; IBFT, arXiv
+    1901.07160).
+    """
     locked: dict[tuple[NodeId, Height], Link] = {}
 
     def on_prepared(at: state.PbftState, certificate: Certificate) -> None:
@@ -53,7 +59,9 @@ def lock_is_never_released(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_read_index.test_a_liar_can_neither_hide_what_is_final_nor_pretend_a_height))
 def reads_wait_for_equal_answers(patch: pytest.MonkeyPatch) -> None:
-    """q members must name the same height: one liar, or a payment on its way, and no read ends (P6; arXiv 2107.11144)."""
+    """Require q validators to report the same height, so that one Byzantine validator or a payment
+    in flight blocks all reads (P6; arXiv 2107.11144).
+    """
 
     def confirm(at: state.PbftState, round_: int) -> None:
         heights = list(at.reads[round_].values())
@@ -66,7 +74,9 @@ def reads_wait_for_equal_answers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_read_index.test_a_prepared_certificate_is_waited_for_and_makes_nothing_final))
 def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
-    """Fewer answers than a quorum end the wait, and may all come from members that are behind (P6)."""
+    """Complete a read after f+1 matching responses, which may all come from lagging validators
+    (P6).
+    """
 
     def confirm(at: state.PbftState, round_: int) -> None:
         heights = list(at.reads[round_].values())
@@ -81,7 +91,9 @@ def reads_believe_f_plus_1_equal_answers(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(play(test_catch_up.test_a_hostile_answer_moves_and_stops_nobody, test_catch_up.claims_without_blocks, lab=test_catch_up.lab))  # fmt: skip
 def claimed_heights_are_waited_for(patch: pytest.MonkeyPatch) -> None:
-    """A peer claims a height that nobody has, and no answer is good enough that does not reach it (P9; CVE-2025-24371)."""
+    """Trust a peer's claim of a height that no node has, and reject all responses below it (P9;
+    CVE-2025-24371).
+    """
     claimed = [0]
 
     def on_blocks(self: CatchUp, answer: Blocks | BelowSnapshot) -> tuple[bytes, ...] | None:
@@ -96,4 +108,4 @@ def claimed_heights_are_waited_for(patch: pytest.MonkeyPatch) -> None:
 
 
 WAITING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
-"""The names of what this module plants."""
+"""The names of this module's mutants."""

@@ -1,6 +1,8 @@
-"""Contracts against a plain model: balances, supply, exactly once, rolling totals, and nothing but order and time.
+"""Property tests that compare the contracts with a simple model: balances, supply, exactly-once
+execution, rolling totals, and dependence on order and time alone.
 
-The model keeps a list of settled payments and adds it up anew for every decision: slow, and plainly right.
+The model keeps a list of settled payments and sums it for every decision, which is slow but
+obviously correct.
 """
 
 from dataclasses import dataclass, field
@@ -37,14 +39,14 @@ LIMITS = {(rule.rule, rule.asset, rule.tier): rule.limit_minor for rule in rules
 
 @dataclass(frozen=True)
 class Intent:
-    """What somebody tries: indexes into the accounts, so that shrinking stays readable."""
+    """An attempted payment. Accounts are given as indexes so that shrunk examples stay readable."""
 
     debtor: int
     creditor: int
     amount: int
     asset: str
     signer: str | None
-    """None: the right one."""
+    """The signing key, or None for the correct one."""
     repeats_id: bool
     settle_by_offset_ms: int | None
 
@@ -69,7 +71,7 @@ BLOCKS = st.lists(
 
 @dataclass
 class Model:
-    """The ledger as an accountant would keep it."""
+    """A simple reference model of the ledger."""
 
     keys: dict[bytes, str]
     tiers: dict[bytes, int]
@@ -164,7 +166,7 @@ def test_the_contracts_agree_with_the_plain_model(
                 ledger.ids.get(payment.account + payment.id, (0, b""))[1] == checked(payment).digest
                 or checked(payment).body_id in ledger.bodies
             ):
-                continue  # a repeat makes the block invalid; the unit tests cover it
+                continue  # a duplicate invalidates the block; unit tests cover that
             last_id = payment.id
             payments.append(payment)
             expected.append(model.decide(payment, signer, ledger.time_ms))

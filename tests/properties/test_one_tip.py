@@ -1,7 +1,9 @@
-"""Any q view changes of any reachable set yield exactly one tip, and it never loses what is committed.
+"""Property test that any q view changes from any reachable state select exactly one tip, which
+preserves all committed blocks.
 
-Reachable sets come from playing: views in which random parts of PREPARE and COMMIT arrive, then a change of view by a random
-quorum. Would have caught: indy-plenum #1506 (no choice at all), selection by view alone, by height alone.
+Reachable states come from running views in which random subsets of PREPARE and COMMIT messages
+arrive, followed by a view change with a random quorum. The test would have caught indy-plenum #1506
+(no tip selected), and selection by view alone or by height alone.
 """
 
 from itertools import combinations
@@ -21,7 +23,7 @@ subsets = st.sets(st.integers(0, MEMBERS - 1))
 
 @st.composite
 def plays(draw: st.DrawFn) -> list[tuple[set[int], set[int], set[int]]]:
-    """For each view: who hears proposals, who hears PREPAREs, who hears COMMITs."""
+    """Draw, for each view, the validators that receive proposals, PREPAREs and COMMITs."""
     return [(draw(subsets), draw(subsets), draw(subsets)) for _ in range(draw(st.integers(1, 4)))]
 
 
@@ -54,7 +56,9 @@ def test_every_quorum_of_view_changes_gives_one_tip_that_holds_all_that_is_commi
 
 
 def everybody_is_asked(table: Table) -> None:
-    """What each would show if it left now: each quorum's tip is unique, and at or above every committed block."""
+    """Check that if all validators changed view now, each quorum would select a unique tip at or
+    above every committed block.
+    """
     states = [table.engine(node)._state for node in range(table.members)]
     changes = [signed_change(state, View(state.view + 1), state.high) for state in states]
     committed = max((seat.disk.height for seat in table.seats.values()), default=0)
@@ -73,7 +77,7 @@ def everybody_is_asked(table: Table) -> None:
 
 
 def stands_on(table: Table, link: bytes, ancestor: bytes, height: int) -> bool:
-    """Whether the block `link` is `ancestor` or a descendant of it."""
+    """Return whether the block `link` is `ancestor` or one of its descendants."""
     while link != ancestor:
         block = table.known.get(link)  # type: ignore[call-overload]
         if block is None or block.height <= height:

@@ -1,4 +1,6 @@
-"""A proof about one account shows its neighbours' leaves, and nothing of what they hold: neither a value nor whether it came back."""
+"""Tests that an account's proof reveals nothing about neighbouring accounts: neither their balances
+nor whether a balance has returned to an earlier value.
+"""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -13,7 +15,7 @@ READER, PAYER, CREDITOR = range(3)
 
 
 def shown(lab: Lab) -> bytes:
-    """The proof about the reader's own account, as it leaves a node."""
+    """Return the encoded proof for the reader's account, as a node would send it."""
     return STATE_PROOF.encode(lab.core(0).reader.proven(account_key(lab.root(READER))).state)
 
 
@@ -34,16 +36,18 @@ def test_a_proof_about_one_account_tells_nothing_of_its_neighbours_values(amount
         assert row is not None
         height, seed, value = row.height, row.seed, row.value
         key = account_key(lab.root(bank))
-        assert leaf_hash(key, value, blind_of(seed, height)) in proof  # it does stand there
+        # the neighbour's leaf is in the proof
+        assert leaf_hash(key, value, blind_of(seed, height)) in proof
         assert not any(secret in proof for secret in (value, seed, blind_of(seed, height)))
-        # Who guesses the value right cannot see that he did: he has neither the seed nor anything in its place.
+        # A correct guess of the value cannot be confirmed without the seed, and no known value can
+        # replace the seed.
         known = (ZERO, *(blind_of(own.seed, at) for at in range(ledger.height + 1)))
         assert not any(leaf_hash(key, value, blind) in proof for blind in known)
         assert before[bank] != row
 
 
 def test_a_balance_that_comes_back_is_not_recognised() -> None:
-    """The payer pays and is paid back: its balance is the old one, and its leaf is not."""
+    """After a payment and a refund, the payer has the same balance but a different leaf."""
     lab = Lab(1)
     for bank in (PAYER, CREDITOR):
         lab.submit(0, lab.issue(bank, 5_000))
@@ -54,7 +58,7 @@ def test_a_balance_that_comes_back_is_not_recognised() -> None:
     assert old in shown(lab)
     for issued in range(2):
         lab.submit(0, lab.issue(READER, 1 + issued))
-    assert old in shown(lab)  # untouched, it stays
+    assert old in shown(lab)  # an untouched leaf does not change
     lab.submit(0, lab.pay(PAYER, CREDITOR, 7))
     lab.submit(0, lab.pay(CREDITOR, PAYER, 7))
     assert lab.balance(0, PAYER) == 5_000

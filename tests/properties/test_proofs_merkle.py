@@ -1,4 +1,6 @@
-"""Merkle trees of any size: what is proven is true, and one changed bit is never proven."""
+"""Property tests for Merkle trees of any size: valid proofs verify, and changing one bit makes them
+fail.
+"""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st

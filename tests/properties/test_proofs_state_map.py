@@ -1,4 +1,6 @@
-"""The state map against a plain recursive model: any contents, any history, one root; every proof of it holds."""
+"""Property tests that compare the state map with a simple recursive model. The root depends only on
+the contents, and every proof verifies.
+"""
 
 from hashlib import sha256
 from random import Random
@@ -19,7 +21,7 @@ def tagged(name: bytes, data: bytes) -> bytes:
 
 
 def model_root(contents: Contents, prefix: str = "") -> bytes:
-    """The format's definition, word for word."""
+    """Compute the root directly from the format's definition."""
     if len(contents) <= 32:
         entries = b"".join(key + contents[key] for key in sorted(contents))
         return tagged(b"tallystick/bucket", entries)
@@ -31,7 +33,9 @@ def model_root(contents: Contents, prefix: str = "") -> bytes:
 
 
 def crowded(lead: int, number: int) -> bytes:
-    """Keys that share `lead` bytes, so that a few dozen of them already split several times."""
+    """Return a key with `lead` shared prefix bytes, so that a few dozen keys cause several bucket
+    splits.
+    """
     return (b"\xa5" * lead + sha256(bytes([number])).digest())[:32]
 
 
@@ -40,7 +44,9 @@ LEAVES = st.sampled_from([bytes([number]) * 32 for number in range(3)])
 
 
 def drawn(seed: int, size: int, deleted_percent: int) -> dict[bytes, bytes | None]:
-    """Large sets of writes, which hypothesis alone draws too seldom to split many buckets."""
+    """Return a large random set of writes. Hypothesis alone rarely generates enough to split many
+    buckets.
+    """
     random = Random(seed)
     return {
         crowded(random.choice([0, 0, 1, 3, 30]), random.randrange(121)): None
@@ -72,7 +78,7 @@ def applied(contents: Contents, writes: dict[bytes, bytes | None]) -> Contents:
 def test_layers_commits_and_loads_agree_with_the_model(
     version: ModuleType, blocks: list[dict[bytes, bytes | None]], lag: int, asked: bytes
 ) -> None:
-    """`lag`: how many uncommitted layers stay stacked before the lowest is committed."""
+    """`lag` is the number of uncommitted layers that accumulate before the lowest is committed."""
     state: StateMap = version.StateMap()
     contents: Contents = {}
     committed: Contents = {}

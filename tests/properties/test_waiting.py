@@ -1,6 +1,8 @@
-"""Payments that wait against a plain journal: who may end them and when, where the money is, and that each ends once.
+"""Property tests that compare held payments with a simple model: who may decide on them and when,
+where the funds are, and that each ends exactly once.
 
-The journal keeps balances, and a list of what lies aside. It knows nothing of records, windows or leaves.
+The model keeps balances and a list of reserved funds. It has no state records, expiry windows or
+Merkle leaves.
 """
 
 from dataclasses import dataclass, field
@@ -38,28 +40,28 @@ PEOPLE_DECIDE, TWO_ABOVE = 2_000, 1_200
 
 @dataclass
 class Case:
-    """A payment that waits, as its bank would write it on paper."""
+    """A held payment in the model."""
 
     payment: Payment
     since: int
     let_go: str = ""
-    """Who did so first of two."""
+    """The reviewer who gave the first of two approvals."""
 
 
 @dataclass
 class Journal:
-    """Whose money is where."""
+    """A simple model of balances and held payments."""
 
     balances: dict[bytes, int]
     keys: dict[bytes, str]
     bank: dict[bytes, int]
     officers: dict[int, set[bytes]]
-    """Bank → accounts that may decide, its root account among them."""
+    """The accounts that may review each bank's payments, including its root account."""
     four_eyes: dict[int, bool] = field(default_factory=dict)
     waiting: dict[bytes, Case] = field(default_factory=dict)
     ended: set[bytes] = field(default_factory=set)
     ends: list[tuple[bytes, str]] = field(default_factory=list)
-    """What ends in the running block."""
+    """The held payments that end in the current block."""
 
     def plays(self, said: Transaction, height: int, now: int) -> str:
         if isinstance(said, Payment):
@@ -131,7 +133,7 @@ class Journal:
         self.ends.append((digest, "NOBODY_DECIDED"))
 
     def close(self) -> list[str]:
-        """The block is over: the money of what ended moves."""
+        """End the block, and move the funds of the held payments that ended in it."""
         said = []
         for digest, how in self.ends:
             payment = self.waiting.pop(digest).payment
@@ -151,7 +153,7 @@ NAMES = tuple(f"key {number}" for number in range(40))
 
 
 class Play:
-    """A ledger at level 3 and its journal, side by side."""
+    """Runs a ledger at protocol level 3 alongside its model."""
 
     def __init__(self, seed: int) -> None:
         self.draw = Random(seed)
@@ -175,7 +177,7 @@ class Play:
         self.asked: dict[bytes, Payment] = {}
 
     def one(self) -> Transaction:
-        """What somebody tries."""
+        """Return a random transaction."""
         draw, ledger, journal = self.draw, self.ledger, self.journal
         what = draw.random()
         if what < 0.5:
@@ -223,7 +225,8 @@ class Play:
         wanted: list[str] = []
         for _ in range(count):
             one = self.one()
-            # Whoever gets other keys or officers does so in the last transaction of a block: the others are signed beforehand.
+            # A key or reviewer change must end the block, because the other transactions are signed
+            # in advance.
             said.append(one)
             wanted.append(journal.plays(one, ledger.height + 1, ledger.time_ms))
             if isinstance(one, ReplaceKeys | Appoint):

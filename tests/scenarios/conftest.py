@@ -1,4 +1,6 @@
-"""Options of the golden plays. Registered here, so they are known when the folder is named on the command line or collected."""
+"""Command-line options for the golden scenarios. They are available when this directory is named on
+the command line or collected.
+"""
 
 import pytest
 

@@ -1,11 +1,11 @@
-"""A play as a Mermaid sequence diagram: who said what to whom, and what became final where."""
+"""Renders a scenario as a Mermaid sequence diagram of its messages and finalised blocks."""
 
 from tests.scenarios.play import Play
 from tests.scenarios.words import letter
 
 
 def diagram(play: Play) -> str:
-    """After `perform`: the story it told."""
+    """Return the Mermaid diagram of a scenario. Call `perform` first."""
     title = play.head[0].lstrip("# ").rstrip(".") if play.head else play.path.stem
     lines = ["---", f"title: {title.replace(':', ' -')}", "---", "sequenceDiagram"]
     lines += [f"  participant {letter(node)}" for node in play.stage.ids]

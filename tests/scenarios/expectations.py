@@ -1,14 +1,19 @@
-"""What a play expects, in its last lines; a transcript alone would only say what happened.
+"""Checks the `expect` lines that end a scenario. A transcript alone only records what happened.
 
-expect ledger ABC b1 b2      these final blocks, each of them     expect ledger D nothing
-expect begins ABC b1         these are the first final blocks of each of them
-expect height 3 ABCD         expect agreement
-expect said A commit view=1 b2      somebody of A said a message with all these words
-expect never AB prepare X           nobody of them ever did
-expect told A guard-refused         something happened there (final, alarm, halts, leader …)
-expect view 1 AB [open|left]        expect leader A [term=2]
-expect log A b1 b2  expect commit A 1  expect match A B 2         Raft's log above nothing, commit and match index
-expect judged A b1 aged|fresh       the last time at which this block's time was tested, or not
+expect ledger ABC b1 b2          each of these validators has exactly these final blocks
+expect ledger D nothing          the validator has no final block
+expect begins ABC b1             each ledger starts with these blocks
+expect height 3 ABCD
+expect agreement
+expect said A commit view=1 b2   one of these validators sent a message with all these words
+expect never AB prepare X        none of them ever sent such a message
+expect told A guard-refused      this event occurred there (final, alarm, halts, leader, …)
+expect view 1 AB [open|left]
+expect leader A [term=2]
+expect log A b1 b2               Raft: the log, from its start
+expect commit A 1                Raft: the commit index
+expect match A B 2               Raft: the match index
+expect judged A b1 aged|fresh    whether the block's last validation checked its timestamp
 """
 
 from typing import Any

@@ -1,9 +1,15 @@
-"""What a liar may say in a play: statements under its own key, and certificates of votes that were really cast.
+"""Builds the messages that a Byzantine validator can send in a scenario.
 
-proposal view=0 block=X            prepare|commit view=0 block=X
-view-change view=1 shows=nothing|prepared:0:b1|committed:0:b1
-new-view view=1 from=ACD [liar-shows=…]     view changes that were said (its own, if it is among them, as above)
-decided committed:0:b1
+It can sign statements with its own key, and assemble certificates from votes that were really cast.
+
+    proposal view=0 block=X
+    prepare|commit view=0 block=X
+    view-change view=1 shows=nothing|prepared:0:b1|committed:0:b1
+    new-view view=1 from=ACD [liar-shows=…]
+    decided committed:0:b1
+
+`new-view` uses the view changes that the listed validators sent. If the Byzantine validator is
+listed, `liar-shows` gives its certificate, in the format of `shows`.
 """
 
 from tallystick.consensus.pbft.messages import (
@@ -76,7 +82,9 @@ def _change(signer: NodeId, view: View, certificate: Certificate | None) -> View
 
 
 def _certificate(stage: Stage, name: str, archive: Archive) -> Certificate | None:
-    """From votes that honest members have sent, and the liars' own."""
+    """Build a certificate from the votes that honest validators have sent and the Byzantine
+    validators' own votes.
+    """
     if name == "nothing":
         return None
     phase_name, view_text, block_name = name.split(":")

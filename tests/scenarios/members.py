@@ -1,4 +1,6 @@
-"""Who stands on the stage: a member's engine, and a small ledger of what it executed. Its disk is that of Raft's own plays."""
+"""A validator in a scenario, with its engine and a small ledger of executed blocks. It uses the
+same fake disk as the Raft unit tests.
+"""
 
 from dataclasses import dataclass, field
 
@@ -33,13 +35,13 @@ class Member:
 
     @property
     def waiting(self) -> WorkWaiting:
-        """Every block that is not final counts as one transaction that is not."""
+        """Return the pending work, counting each non-final block as one pending transaction."""
         height = len(self.final)
         open_blocks = sum(block.height > height for block in self.held.values())
         return WorkWaiting(self.pool, self.pool + open_blocks, self.pool)
 
     def stands_on(self, link: Link) -> bool:
-        """Execute a held block and its ancestors, if all are here."""
+        """Execute a stored block and its ancestors, if all of them are available."""
         if link == self.link or link in self.executed:
             return True
         block = self.held.get(link)

@@ -1,28 +1,34 @@
-"""The language of golden plays: a line is one idea, a paragraph is a scene, and below `----` stands what the members said in it.
+"""The interpreter for golden scenario files.
 
-    engine pbft members=4 liars=D pipeline=2 entries=8     first line of a play; asks=shown: what a start asks is played, too
-    submit A|all [n]             transactions wait at members
-    pay A|all bank=1 [n]         a payment of this bank waits at members; n of them, each once all is delivered
-    censor A bank=2              when A leads it serves this bank only
-    send-on A                    a member has sent the leader what waits at it
-    deliver KIND… [from=] [to=] [block=]   what is on its way now and fits arrives; without KIND everything does
-    settle                       deliver until nothing is on its way
-    lose KIND… [from=] [to=]     until `lose nothing`, this gets lost on its way
-    hold KIND… [from=] [to=]     until `hold nothing`, this stays on its way
-    drop [KIND…] [from=] [to=]   what is on its way now and fits is lost
-    again KIND… [from=] [to=] [WORD…]  the last such message ever sent arrives once more
-    tick MS / run MS             time passes; `run` delivers in between
-    wake A [until KIND]          time passes until this member's own deadline (until it says KIND)
-    stand A                      Raft: time passes for this member until it has won its trial and stands for election
-    cut A BC / heal              connections between the two groups break / all come back
-    snapshot A / roll-back A     copy this member's whole machine / while it is down, put the copy in its place
+Each line is a command, and each paragraph is a scene. The scene's transcript follows `----`.
+
+    engine pbft members=4 liars=D pipeline=2 entries=8
+                                 the first line; asks=shown also scripts the rollback check
+    submit A|all [n]             add pending transactions at these validators
+    pay A|all bank=1 [n]         add n payments from this bank, each after all messages arrive
+    censor A bank=2              as leader, A serves only this bank
+    send-on A                    A has forwarded its pending transactions to the leader
+    deliver KIND… [from=] [to=] [block=]
+                                 deliver matching messages in transit, or all without KIND
+    settle                       deliver until no message is in transit
+    lose KIND… [from=] [to=]     lose matching messages until `lose nothing`
+    hold KIND… [from=] [to=]     delay matching messages until `hold nothing`
+    drop [KIND…] [from=] [to=]   drop the matching messages that are in transit now
+    again KIND… [from=] [to=] [WORD…]
+                                 redeliver the last matching message
+    tick MS / run MS             advance time; `run` also delivers messages
+    wake A [until KIND]          advance time to A's next deadline, or until it sends KIND
+    stand A                      Raft: advance A's time until it wins the pre-vote and campaigns
+    cut A BC / heal              partition the two groups / restore all connections
+    snapshot A / roll-back A     back up A's whole machine / restore the backup while A is down
     crash A [synced=n] / restart A / slow A / fast A / sync A [n]
     judge AB AGREE|REFUSE|DISAGREE|WAIT [block] / answer A
     fetching on|off / fetch A
-    block X on b1 / say D to=AB KIND …                     a liar's message (see `lies`)
-    expect …                     (see `Expectations`)
+    block X on b1 / say D to=AB KIND …
+                                 a Byzantine validator's block and message (see `lies`)
+    expect …                     see `expectations`
 
-A scene that breaks an invariant or the specification fails, whatever its transcript says.
+A scene that violates an invariant or the specification fails, regardless of its transcript.
 """
 
 import re
@@ -40,7 +46,7 @@ LINE = "----"
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A message left, or something happened at a member (`to` None)."""
+    """A sent message, or a local event at a validator if `to` is None."""
 
     sender: int
     to: tuple[int, ...] | None
@@ -65,7 +71,9 @@ class Filter:
 
 
 def _parts(text: str) -> list[str]:
-    """The blocks that stand in lists: entries=1:b2,1:b3."""
+    """Split a message's text into words, including the block names in lists such as
+    `entries=1:b2,1:b3`.
+    """
     return re.split(r"[ =:,]", text)
 
 
@@ -89,13 +97,15 @@ def filter_of(words_: list[str]) -> Filter:
 
 
 def _is_block(word: str) -> bool:
-    """b1, b2, … are blocks that members make; a play names its own in capitals."""
+    """Return whether `word` names a block built by a validator (b1, b2, …). Blocks defined by the
+    scenario use capitals.
+    """
     return word[0] == "b" and word[1:].isdigit()
 
 
 @dataclass
 class Play:
-    """One file: its head, its scenes, and the stage on which they are played."""
+    """One scenario file, with its header, its scenes, and the harness that runs them."""
 
     path: Path
     head: list[str] = field(default_factory=list)
@@ -121,7 +131,9 @@ class Play:
         return play
 
     def perform(self) -> str:
-        """The file as this run would write it. Raises when an expectation, an invariant or the specification does not hold."""
+        """Run the scenario and return the file's text with this run's transcript. Raise an error if
+        an expectation, an invariant or the specification is violated.
+        """
         scenes = []
         for commands, _ in self.scenes:
             start = len(self.story)
@@ -134,7 +146,7 @@ class Play:
             scenes.append("\n".join([*commands, LINE, *told] if told else commands))
         return "\n\n".join(["\n".join(self.head).rstrip(), *scenes]) + "\n"
 
-    # -- commands ------------------------------------------------------------------------------------------------------
+    # -- commands ----------------------------------------------------------------------------------
 
     def _command(self, line: list[str]) -> None:
         if not line:
@@ -240,7 +252,7 @@ class Play:
         raise Broken(f"{letter(node)} never says {until}")
 
     def do_stand(self, rest: list[str]) -> None:
-        """Raft: a member's own clock runs out until it has won its trial and stands."""
+        """Advance a Raft validator's clock until it wins the pre-vote and becomes a candidate."""
         node, start = who(rest[0], self.stage)[0], len(self.archive)
         for _ in range(60):
             self.stage.wake(node)
@@ -327,7 +339,7 @@ class Play:
     def do_expect(self, rest: list[str]) -> None:
         expectations.check(self.stage, [(s.sender, s.text) for s in self.story], rest)
 
-    # -- what happens --------------------------------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def text(self, wire: Wire) -> str:
         return words(self.stage.kind, wire.data, self.stage.names)
@@ -360,7 +372,9 @@ class Play:
 
 
 def transcript(story: list[Sent]) -> list[str]:
-    """Equal words of several members, or to several, in one line, at the place where they were first said."""
+    """Return the transcript lines. Identical messages with several senders or recipients are merged
+    into one line, at their first occurrence.
+    """
     grouped: dict[tuple[str, bool], list[Sent]] = {}
     for each in story:
         grouped.setdefault((each.text, each.to is None), []).append(each)

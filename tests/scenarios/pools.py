@@ -1,7 +1,8 @@
-"""Whose payments wait at whom, for plays about fairness: the real pool and the real count of unfair blocks at each member.
+"""Gives each validator in a fairness scenario a real mempool and a real count of unfair blocks.
 
-A leader takes what its pool gives it, unless it is a censor, which serves one bank only. Whoever counts is not the engine
-(`node.core.proposals.censorship_detection`); what the engine makes of it is what a play shows.
+A leader takes what its mempool provides, unless it is a censor that serves only one bank. The
+counting happens outside the engine, in `node.core.proposals.censorship_detection`; the scenarios
+show how the engine reacts.
 """
 
 from dataclasses import dataclass, field
@@ -14,14 +15,14 @@ from tallystick.node.core.proposals.censorship_detection import Fairness
 from tests.unit.node.core.proposals.test_censorship_detection import bodies
 
 ROOM, WORK = 10, 1_000
-"""Of a block: what a play hands in fits."""
+"""The block limits, which are large enough for everything that a scenario submits."""
 
 
 @dataclass
 class Pools:
     members: tuple[NodeId, ...]
     censors: dict[NodeId, int] = field(default_factory=dict)
-    """Leader → the only bank that it serves."""
+    """Maps each censoring leader to the only bank that it serves."""
     contents: dict[Link, list[CheckedBody]] = field(default_factory=dict)
     _pools: dict[NodeId, Mempool] = field(default_factory=dict)
     _counts: dict[NodeId, Fairness] = field(default_factory=dict)
@@ -33,11 +34,13 @@ class Pools:
 
     @property
     def used(self) -> bool:
-        """Other plays count transactions, and no bank has any."""
+        """Whether the scenario submits payments by bank. Other scenarios only count
+        transactions.
+        """
         return bool(self._banks)
 
     def wait(self, nodes: list[NodeId], bank: int) -> None:
-        """One more payment of this bank waits at these members."""
+        """Add one payment from this bank to these validators' mempools."""
         (body,) = bodies(1)
         self._banks[body.body_id] = bank
         for node in nodes:
@@ -47,12 +50,14 @@ class Pools:
         self._counts[node].sent_on(self._pools[node].arrived)
 
     def ready(self, node: NodeId) -> int:
-        """How many a leader would take, a censor of its one bank only."""
+        """Return how many payments this validator would propose. A censor counts only those of its
+        one bank.
+        """
         only, pool = self.censors.get(node), self._pools[node]
         return sum(each in pool and only in (None, bank) for each, bank in self._banks.items())
 
     def take(self, node: NodeId, block: Block) -> list[int]:
-        """What this leader puts into its block; the banks that it serves."""
+        """Fill the leader's block from its mempool, and return the banks that it serves."""
         only, pool = self.censors.get(node), self._pools[node]
         if only is not None:
             pool.claim([each for each, bank in self._banks.items() if bank != only])
@@ -60,7 +65,9 @@ class Pools:
         return sorted({self._banks[body.body_id] for body in taken})
 
     def final(self, node: NodeId, link: Link, engine: Engine) -> Event | None:
-        """What is final leaves the pool, and is counted as a replica counts it; a censor does not count."""
+        """Remove a final block's payments from the mempool, and update the fairness count as a
+        replica does. A censor does not count.
+        """
         taken, fair = self.contents.get(link, []), self._counts[node]
         served = fair.served_by(taken)
         self._pools[node].remove([body.body_id for body in taken])

@@ -1,8 +1,10 @@
-"""Engine cores on a stage: `consensus.engine_api` alone, for both engines, with disks, wires, a small ledger each, and a witness.
+"""A test harness that runs PBFT or Raft engines through `consensus.engine_api` alone, with fake
+disks, connections and ledgers.
 
-Every step of an engine is durable at once, unless its member's disk is slow: then steps wait for `sync`, and a crash loses what
-did not come to it. A message waits on its wire until a play delivers or drops it. Members on the stage are held to the
-specification (`tests/spec`) with every statement, and to agreement with every final block.
+Each engine step is durable immediately, unless the validator's disk is slow. In that case steps
+wait for `sync`, and a crash loses the unsynced ones. A message stays in transit until the scenario
+delivers or drops it. Every statement is checked against the specification (`tests/spec`), and every
+final block is checked for agreement.
 """
 
 from collections.abc import Callable, Collection
@@ -56,15 +58,17 @@ from tests.unit.consensus.raft.owner import Broken, Disk, Step, Wire, hold
 
 TIMING = Timing(view_timeout_ms=100, view_timeout_ms_max=800, idle_block_ms=5_000)
 ROUNDS_MAX = 300
-"""Messages that beget messages for longer than this never end."""
+"""The limit on delivery rounds. A longer exchange of messages is treated as an infinite loop."""
 
 Answer = ValidationResult | None
 
 
 class Stage:
-    """`engine`: pbft or raft. `liars`: members that a play speaks for; no engine runs for them.
+    """A network of consensus engines that a scenario drives step by step.
 
-    Who starts hears at once what its key has signed, and no play says so, unless it `asks_openly`.
+    `engine` is "pbft" or "raft". `liars` are Byzantine validators, which have no engine and send
+    what the scenario dictates. A starting validator's rollback check is answered immediately and
+    left out of the transcript, unless `asks_openly` is set.
     """
 
     def __init__(
@@ -112,7 +116,7 @@ class Stage:
     def honest(self) -> tuple[NodeId, ...]:
         return tuple([node for node in self.ids if node not in self.liars])
 
-    # -- processes -----------------------------------------------------------------------------------------------------
+    # -- processes ---------------------------------------------------------------------------------
 
     def _start(self, node: NodeId, disk: Disk) -> Member:
         final = list(disk.final)
@@ -156,7 +160,9 @@ class Stage:
         return node in self.liars or self.members[node].up
 
     def crash(self, node: int, synced: int = 0) -> None:
-        """Power is lost after `synced` waiting steps became durable, and before their promises left."""
+        """Crash a validator after `synced` pending steps have become durable, but before their
+        messages are sent.
+        """
         member = self.members[NodeId(node)]
         for step in member.steps[:synced]:
             self._write(member, step)
@@ -177,7 +183,7 @@ class Stage:
                 self.feed(other, PeerUp(dead.node))
 
     def snapshot(self, node: int) -> None:
-        """A copy of the whole machine: database and guard."""
+        """Back up the validator's whole machine, including its database and guard."""
         disk = self.members[NodeId(node)].disk
         self.copies[NodeId(node)] = replace(disk, kept=dict(disk.kept), final=list(disk.final))
 
@@ -186,10 +192,10 @@ class Stage:
         hold(not member.up, "a machine is set back while it is down")
         member.disk = self.copies[member.node]
 
-    # -- one step ------------------------------------------------------------------------------------------------------
+    # -- one step ----------------------------------------------------------------------------------
 
     def feed(self, node: int, event: Event) -> None:
-        """One event through one engine and its ledger."""
+        """Pass one event to a validator's engine and ledger."""
         self._feed(node, event)
         while self.asked:
             wire = self.asked.pop(0)
@@ -277,7 +283,7 @@ class Stage:
         member.judged.append(judge)
         verdict = self.verdict(member.node, judge)
         if self.kind == "pbft" and not self._stands_on(member, judge.block.parent_link):
-            verdict = None  # as a replica does: the ancestors are asked for, and the answer waits
+            verdict = None  # like a replica, request the ancestors and defer the result
         if verdict is None:
             member.parked.append(judge)
             return None
@@ -300,7 +306,7 @@ class Stage:
         return BlockValidated(judge.view, link, verdict, Link(bytes(32)))
 
     def answer(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
-        """Answer what is parked."""
+        """Complete the validator's deferred block validations with `verdict`."""
         member = self.members[NodeId(node)]
         parked, member.parked = member.parked, []
         for judge in parked:
@@ -315,12 +321,14 @@ class Stage:
             shown = [f"{key}={value}" for key, value in facts.items() if key != "link"]
             self.on_told(node, " ".join([name, *shown]))
 
-    # -- the ledger ----------------------------------------------------------------------------------------------------
+    # -- the ledger --------------------------------------------------------------------------------
 
     def _final(
         self, member: Member, block: Block, certificate: Certificate, step: Step
     ) -> Event | None:
-        """What the engine hears of it: that its leader passes over what waits, where a play has payments of banks."""
+        """Finalise a block. Return the event that reports a censoring leader to the engine, if the
+        scenario tracks payments by bank and one is detected.
+        """
         hold(block.parent_link == member.link, f"final at {member.node} before its parent")
         hold(block.link in member.executed, f"final at {member.node} before it was executed")
         known = self.settled.setdefault(block.height, block.link)
@@ -336,7 +344,9 @@ class Stage:
         return heard
 
     def fetch(self, node: int) -> None:
-        """Blocks up to the certificate that showed a member that it is behind, from whoever has them."""
+        """Fetch blocks from any peer, up to the certificate that showed the validator that it is
+        behind.
+        """
         member, step = self.members[NodeId(node)], Step()
         self._fetch(member, step)
         if not step.empty:
@@ -362,7 +372,7 @@ class Stage:
             self._final(member, block, target, step)
         self._handle(member, CaughtUp(target), step)
 
-    # -- disk and wires ------------------------------------------------------------------------------------------------
+    # -- disk and wires ----------------------------------------------------------------------------
 
     def _write(self, member: Member, step: Step) -> None:
         disk = member.disk
@@ -380,7 +390,9 @@ class Stage:
             self.witness.said(sender, data)
 
     def sync(self, node: int, steps: int | None = None) -> None:
-        """Steps become durable in order; their promises leave, and come back to their own engine."""
+        """Make pending steps durable in order, then send their messages, including to the sender's
+        own engine.
+        """
         member = self.members[NodeId(node)]
         for _ in range(len(member.steps) if steps is None else steps):
             if not member.steps or not member.up:
@@ -409,7 +421,7 @@ class Stage:
                 self.wires.append(Wire(sender, other, data))
 
     def lie(self, sender: int, to: int, data: bytes) -> None:
-        """A message that a play puts into a liar's mouth."""
+        """Send a scripted message from a Byzantine validator."""
         self._witnessed(NodeId(sender), None, data)
         self._send(NodeId(sender), NodeId(to), data)
 
@@ -420,7 +432,7 @@ class Stage:
             self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
     def separate(self, pairs: Collection[tuple[int, int]]) -> None:
-        """Exactly these directed links are cut. Whoever loses a connection hears of it."""
+        """Cut exactly these directed links, and notify the validators that lose a connection."""
         before = self.cut
         self.cut = {(NodeId(a), NodeId(b)) for a, b in pairs}
         self.wires = [wire for wire in self.wires if (wire.sender, wire.to) not in self.cut]
@@ -433,10 +445,10 @@ class Stage:
                 if now != was:
                     self.feed(a, PeerDown(b) if now else PeerUp(b))
 
-    # -- time and work -------------------------------------------------------------------------------------------------
+    # -- time and work -----------------------------------------------------------------------------
 
     def tick(self, advance_ms: int = 0) -> None:
-        """Time passes; whoever's deadline has come hears a tick."""
+        """Advance time, and send a tick to each validator whose deadline has passed."""
         self.now_ms += advance_ms
         for node in self.honest:
             member = self.members[node]
@@ -444,7 +456,7 @@ class Stage:
                 self.feed(node, Tick())
 
     def wake(self, node: int) -> None:
-        """Time passes until this member's next deadline; nobody else notices."""
+        """Advance time to this validator's next deadline, and send a tick only to it."""
         member = self.members[NodeId(node)]
         self.now_ms = max(self.now_ms, member.engine.deadline_ms)
         self.feed(node, Tick())
@@ -455,7 +467,7 @@ class Stage:
         self.feed(node, member.waiting)
 
     def pay(self, nodes: list[NodeId], bank: int) -> None:
-        """A payment of this bank waits at these members."""
+        """Add a payment from this bank to these validators' mempools."""
         self.pools.wait(nodes, bank)
         for node in nodes:
             self.members[node].pool = self.pools.ready(node)

@@ -1,6 +1,8 @@
-"""Golden plays: each holds off one famous bug, ends with what it expects, and its transcript is compared byte for byte.
+"""Runs the golden scenarios. Each guards against one well-known bug and ends with its expectations,
+and its transcript is compared byte for byte.
 
-`pytest tests/scenarios --rewrite` writes the transcripts anew, for a review of what changed; `--diagrams DIR` draws each play.
+`pytest tests/scenarios --rewrite` regenerates the transcripts for review, and `--diagrams DIR`
+draws each scenario.
 """
 
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""What a message says, as one line of a transcript: its kind first, then its facts; blocks by the names that the play gave them."""
+"""Formats a consensus message as one transcript line: its kind, then its fields, with blocks shown
+by their scenario names.
+"""
 
 from collections.abc import Mapping
 

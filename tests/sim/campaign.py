@@ -1,7 +1,7 @@
-"""Many seeds, one after the other or on several processes, and what is told of them afterwards.
+"""Runs many simulator seeds, sequentially or in several processes, and reports the results.
 
-Each seed is played once, in order: none is tried again and none is left out. What is kept of a seed is a few numbers, so a
-campaign may be as long as one likes.
+Each seed runs exactly once, in order; none is retried or skipped. Only a few numbers are kept per
+seed, so a campaign can be arbitrarily long.
 """
 
 import json
@@ -23,10 +23,12 @@ from tests.sim.shrink import changed, replay_command, shrink
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 AHEAD = 8
-"""Seeds handed to the workers beyond those that are being played."""
+"""The number of seeds queued for the workers in addition to those that are running."""
 
 SEEDS_PER_PROCESS = 500
-"""Then a worker begins afresh: what a library keeps for ever does not add up."""
+"""A worker is restarted after this many seeds, so that memory retained by libraries does not
+accumulate.
+"""
 
 ROWS = {
     "crash": "F1", "blackout": "F2", "crash: torn batch": "F3", "crash: torn guard": "F3",
@@ -39,12 +41,12 @@ ROWS = {
     "hostile: stuffer": "F18", "hostile: overfiller": "F24", "bad submissions": "F21", "hostile: wrong-clock-ahead": "F23",
     "hostile: wrong-clock-behind": "F23", "hostile: frozen-clock": "F23",
 }  # fmt: skip
-"""The fault's row in `tests/cells.toml`."""
+"""Maps each fault to its row in `tests/cells.toml`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What one seed leaves behind."""
+    """The summary of one seed's run."""
 
     seed: int
     events: int
@@ -80,7 +82,7 @@ class Campaign:
             self.failures.append((told.seed, told.invariant))
 
     def report(self) -> str:
-        """One JSON object."""
+        """Return the campaign's results as a JSON object."""
         facts = {
             "engine": self.engine, "first": self.first, "last": self.last, "seeds": self.seeds,
             "events": self.events, "virtual_hours": round(self.virtual_ms / 3_600_000, 2),
@@ -92,30 +94,32 @@ class Campaign:
 
     @property
     def rows(self) -> list[str]:
-        """Rows of the table of faults that this campaign touched; every invariant is checked in every seed."""
+        """The rows of the fault table that this campaign covered. Every invariant is checked in
+        every seed.
+        """
         found = {ROWS[name] for name in self.faults if name in ROWS}
         return sorted(found, key=lambda row: int(row[1:]))
 
     def summary(self) -> str:
-        """For people: Markdown."""
+        """Return the campaign's results as Markdown."""
         failures = "none" if not self.failures else ""
         return "\n".join(
             [
-                f"# Campaign of the simulator, {self.engine}",
+                f"# Simulation campaign: {self.engine}",
                 "",
-                "| | |",
+                "| Item | Value |",
                 "|---|---|",
-                f"| date | {datetime.now(UTC):%Y-%m-%d} |",
-                f"| commit | {commit()} |",
-                f"| seeds | {self.seeds:,} ({self.first} to {self.last}, each once) |",
-                f"| events | {self.events:,} |",
-                f"| virtual hours | {self.virtual_ms / 3_600_000:.2f} |",
-                f"| blocks | {self.blocks:,} |",
-                f"| real minutes | {self.took_s / 60:.1f} |",
-                f"| rows of faults touched | {' '.join(self.rows)} |",
-                f"| failures | {len(self.failures)} |",
+                f"| Date | {datetime.now(UTC):%Y-%m-%d} |",
+                f"| Commit | {commit()} |",
+                f"| Seeds | {self.seeds:,} ({self.first} to {self.last}, each once) |",
+                f"| Events | {self.events:,} |",
+                f"| Simulated hours | {self.virtual_ms / 3_600_000:.2f} |",
+                f"| Blocks | {self.blocks:,} |",
+                f"| Wall-clock minutes | {self.took_s / 60:.1f} |",
+                f"| Fault categories covered | {' '.join(self.rows)} |",
+                f"| Failures | {len(self.failures)} |",
                 "",
-                "| fault | how often (weather, hostile members and bad submissions: seeds) |",
+                "| Fault | Count (seeds, for network conditions, hostile validators and bad submissions) |",
                 "|---|---|",
                 *[f"| {name} | {count:,} |" for name, count in sorted(self.faults.items())],
                 "",
@@ -127,7 +131,9 @@ class Campaign:
 
 
 def commit() -> str:
-    """The commit that is checked out, with a `+` if files differ from it; "unknown" without git."""
+    """Return the current commit, with a `+` if the working tree is modified, or "unknown" if git is
+    unavailable.
+    """
     try:
         name = _git("rev-parse", "--short=12", "HEAD")
         return name + ("+" if _git("status", "--porcelain", "--untracked-files=no") else "")
@@ -143,7 +149,9 @@ def _git(*command: str) -> str:
 
 
 def play(engine: Engine, seeds: Iterable[int], until: float | None, jobs: int) -> Iterator[Told]:
-    """Results in the order of the seeds. `until`: the moment (monotonic seconds) after which no new seed is begun."""
+    """Run the seeds and yield their results in seed order. No new seed starts after `until`, in
+    monotonic seconds.
+    """
     source = iter(seeds)
     if jobs == 1:
         for seed in source:
@@ -163,7 +171,7 @@ def play(engine: Engine, seeds: Iterable[int], until: float | None, jobs: int) -
 
 
 def tell(engine: Engine, seed: int) -> Told:
-    """Play one seed."""
+    """Run one seed and return its summary."""
     plan = plan_of(seed, engine)
     result = run_seed(seed, plan=plan)
     faults = dict(result.struck)
@@ -185,7 +193,9 @@ def _told(seed: int, result: Result, faults: dict[str, int]) -> Told:
 
 
 def smallest(engine: Engine, seed: int, invariant: str) -> str:
-    """The command that plays the smallest plan found that breaks the same invariant."""
+    """Shrink a failing seed's plan, and return the command that replays the smallest plan found
+    that violates the same invariant.
+    """
     plan = plan_of(seed, engine)
     changes = shrink(plan, invariant)
     left = changed(plan, changes)

@@ -1,26 +1,31 @@
-"""What a seed says of changes of members: who goes, who comes, when, and what goes wrong at that very moment.
+"""Draws a seed's validator set changes: which validators leave and join, when, and which faults
+coincide with each change.
 
-Drawn from a stream of its own, and only from `plan.CHANGING_FROM` on: every seed before plays what it always played. Here: the
-wishes and nothing of the world; `changing` signs them in the middle of chaos.
+Changes use a separate random stream and start at `plan.CHANGING_FROM`, so earlier seeds are
+unaffected. This module only plans the changes; `changing` signs and submits them during the fault
+phase.
 """
 
 from dataclasses import dataclass
 from random import Random
 
 KINDS = ("spare", "swap", "grow", "shrink", "approve")
-"""A bank puts its spare in its member's place; the governor lets one leave and one join, lets one or two join, lets one leave, or
-approves a spare and leaves the members as they are."""
+"""The kinds of change: a bank replaces its validator with its spare, or the governor swaps one
+validator, adds one or two, removes one, or approves a spare without changing the set.
+"""
 
 LEAVERS = ("leader", "leader", "hostile", "anybody")
-"""Who is put out, if there is one of the kind."""
+"""Which kind of validator is removed, if one of that kind exists."""
 
 AROUND = ("member down", "cut", "closer dies", "blackout")
-"""What happens as soon as somebody has sent the block that closes the epoch: a member that stays goes down, the network is cut,
-whoever sent the block dies, all lose power."""
+"""Faults injected as soon as the block that closes the epoch is sent: a remaining validator goes
+down, the network partitions, the block's sender crashes, or all nodes lose power.
+"""
 
 NEWCOMERS = ("follows", "late", "wiped")
-"""Who joins has followed from the beginning; begins when its epoch has begun, with an empty disk; or has followed and loses its
-disk at the boundary."""
+"""How a joining validator starts: it has followed the ledger from the beginning, starts with an
+empty disk after its epoch begins, or has followed but loses its disk at the epoch boundary.
+"""
 
 CHANGES_MAX = 3
 
@@ -31,20 +36,25 @@ class MemberChange:
     kind: str
     leaver: str
     lost: bool
-    """Whoever is put out is gone for ever when its bank says so, as a lost machine is."""
+    """Whether the removed validator's machine is permanently lost when its bank requests the
+    change.
+    """
     cut_before: bool
-    """The network is cut when the wish is signed."""
+    """Whether the network is partitioned when the change is signed."""
     around: tuple[str, ...]
     newcomer: str
     ids: tuple[int, ...]
-    """New node ids: of who joins, or of the spare."""
+    """The node ids of the joining validators or of the spare."""
     bank: int
-    """Whose spare it is."""
+    """The bank that owns the spare."""
 
 
 def drawn(draw: Random, members: int, banks: int, chaos_ms: int) -> tuple[MemberChange, ...]:
-    """One to three changes within the chaos; new ids follow those of the members. A lost machine is one of the faults that a
-    network bears, so there is one at most."""
+    """Draw one to three validator set changes within the fault phase.
+
+    New node ids follow the existing ones. At most one machine is lost, because it counts against
+    the network's fault tolerance.
+    """
     changes: list[MemberChange] = []
     free, lost = members, False
     for _ in range(draw.choice((1, 1, 2, CHANGES_MAX))):

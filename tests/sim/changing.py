@@ -1,8 +1,10 @@
-"""Members change in the middle of chaos: signs what the plan wishes, and does what goes wrong at that very moment.
+"""Submits the plan's validator set changes during the fault phase, and injects the faults that
+coincide with them.
 
-A wish is signed anew until it has settled: a refused one lost a race against another change, one past its deadline was never ordered. Two
-wishes are under way together only where each leaves the number of members as it is. Never more arbitrary members than an epoch bears:
-that is the network's assumption, and no change may break it.
+A change is signed again until it settles: a rejected change lost a race with another change, and an
+expired one was never ordered. Two changes are in flight together only if neither alters the number
+of validators. No change may leave an epoch with more Byzantine validators than it tolerates,
+because the protocol assumes that limit.
 """
 
 from dataclasses import dataclass
@@ -32,7 +34,9 @@ from tests.sim.workload import Attempt, Workload
 from tests.sim.world import World
 
 PATIENCE = 15
-"""So often a wish waits for a leader of its bank, 100 ms each time, before it takes another member."""
+"""How many times a change waits 100 ms for a leader from its bank before it picks another
+validator.
+"""
 
 KEEPS_COUNT = frozenset({"spare", "swap", "approve"})
 
@@ -41,17 +45,17 @@ KEEPS_COUNT = frozenset({"spare", "swap", "approve"})
 class Wish:
     change: MemberChange
     raw: bytes | None = None
-    """As it was signed last."""
+    """The most recently signed transaction."""
     id: bytes = b""
     until_ms: int = 0
-    """Its deadline in block time."""
+    """The transaction's deadline, in block time."""
     leaving: int | None = None
     tries: int = 0
     over: bool = False
 
 
 class Changing:
-    """The plan's changes of members, in one world."""
+    """Carries out the plan's validator set changes in one simulated world."""
 
     def __init__(self, world: World, clients: Workload, purse: Purse, nemesis: Nemesis) -> None:
         self.world, self.clients, self.purse, self.nemesis = world, clients, purse, nemesis
@@ -59,7 +63,7 @@ class Changing:
         self.draw = Random(f"changing/{self.plan.engine}/{self.plan.seed}")
         self.wishes = [Wish(change) for change in self.plan.changes]
         self.ghosts: dict[int, None] = {}
-        """Hostile members that were put out, and vote on."""
+        """Byzantine validators that were removed but keep voting."""
         self._closing = -1
         """The last epoch whose closing block has been seen."""
 
@@ -68,10 +72,10 @@ class Changing:
         for wish in self.wishes:
             self.world.at(wish.change.at_ms, partial(self._pursue, wish))
 
-    # -- wishes --------------------------------------------------------------------------------------------------------
+    # -- planned changes ---------------------------------------------------------------------------
 
     def _pursue(self, wish: Wish) -> None:
-        """Sign it, hand it in, look again, until it has settled."""
+        """Sign and submit the change, and retry until it settles."""
         if wish.over or self.world.healed:
             return None
         status = self.world.epochs.answered.get(wish.id)
@@ -92,7 +96,7 @@ class Changing:
         return chain.times.get(chain.height, 0)
 
     def _must_wait(self, wish: Wish) -> bool:
-        """For another wish that is under way."""
+        """Return whether this change must wait for another change that is in flight."""
         return any(
             other is not wish
             and other.raw is not None
@@ -124,7 +128,9 @@ class Changing:
         self.nemesis.count(f"change: signed in epoch {min(epochs.epoch, 3)}")
 
     def _spare(self, wish: Wish) -> ActivateSpare | None:
-        """A bank puts an approved id of its own in the place of one of its members."""
+        """Build the transaction with which a bank replaces one of its validators with its approved
+        spare.
+        """
         epochs = self.world.epochs
         for spare, bank in sorted(epochs.spares.items()):
             ours = [node for node, entry in epochs.members.items() if entry.participant == bank]
@@ -135,7 +141,7 @@ class Changing:
                 wish.leaving = leaving
                 mine = {"member": NodeId(leaving), "spare": NodeId(spare), "vote_key": self.world.keys.public[spare], "tls_key_hash": bytes([spare]) * 32}  # fmt: skip
                 return ActivateSpare(**(self._fields(bank) | mine))  # type: ignore[arg-type]
-        wish.over = True  # nobody of that bank votes any more
+        wish.over = True  # that bank has no validator left
         return None
 
     def _governed(self, wish: Wish) -> ChangeMembers | None:
@@ -149,7 +155,7 @@ class Changing:
             wish.leaving, leaving = one, (one,)
         joining = change.ids if change.kind in {"swap", "grow"} else ()
         if change.kind == "shrink" and not self._bears({*members} - {*leaving}):
-            joining = change.ids  # too few would be left: somebody joins
+            joining = change.ids  # too few validators would remain, so add one
         approved = [SpareEntry(NodeId(change.ids[0]), ParticipantId(change.bank))]
         if used or not self._bears(({*members} - {*leaving}) | {*joining}):
             wish.over = True
@@ -167,14 +173,16 @@ class Changing:
         return self.clients.fields(self.clients.payers[bank], valid_until_ms=until_ms)
 
     def _bears(self, ids: set[int]) -> bool:
-        """Whether these may be an epoch's members, with those among them that are arbitrary."""
+        """Return whether `ids` is a valid validator set that tolerates the Byzantine validators in
+        it.
+        """
         arbitrary = len(ids & self.plan.hostile.keys())
         if count_fault(self.plan.engine, len(ids)) is not None:
             return False
         return self.plan.engine == "raft" or arbitrary <= faults_of(len(ids))
 
     def _leaver(self, wish: Wish, choice: list[int]) -> int | None:
-        """Whom to put out; None: not yet."""
+        """Choose the validator to remove, or return None to wait."""
         wish.tries += 1
         if wish.leaving is not None and self.world.host(f"node-{wish.leaving}").lost:
             return wish.leaving if wish.leaving in choice else None
@@ -199,7 +207,7 @@ class Changing:
         ]
 
     def _goes(self, wish: Wish, leaving: int) -> None:
-        """Somebody is named who has to go."""
+        """Handle the choice of `leaving` as the validator to remove."""
         if leaving in self._leaders():
             self._count("leader put out")
         if leaving in self.plan.hostile:
@@ -213,7 +221,9 @@ class Changing:
             self.world.lose(host)
 
     def _settled(self, wish: Wish) -> None:
-        """Its epoch has begun: who joins late begins, and old transactions are handed in again at whoever is there."""
+        """Handle the start of the new epoch: start late joiners, and resubmit old transactions to
+        the available nodes.
+        """
         wish.over = True
         self._count("settled")
         for host in self._joining(wish):
@@ -235,10 +245,10 @@ class Changing:
         members = self.world.epochs.members
         return [host for node in wish.change.ids if node in members for host in self.world.by_node[node]]  # fmt: skip
 
-    # -- the boundary --------------------------------------------------------------------------------------------------
+    # -- epoch boundary ----------------------------------------------------------------------------
 
     def _frame(self, host: Host, frame: bytes) -> None:
-        """A frame is put on the wire: is it the block that closes an epoch?"""
+        """Check whether a sent frame contains the block that closes an epoch."""
         if frame[0] != Channel.CONSENSUS or self.world.healed:
             return
         if self.plan.engine == "raft":
@@ -258,7 +268,7 @@ class Changing:
         block = describe(encoded)
         if block is not None and block.closes:
             self._closing = epoch
-            # Not within the step: what it has said is on its way, and who dies does so a moment later.
+            # Run after this step, so that the block is already in transit when a node crashes.
             self.world.at(1, lambda: self._at_boundary(host))
 
     def _at_boundary(self, closer: Host) -> None:
@@ -286,7 +296,9 @@ class Changing:
                             world.crash(host, draw.randint(1, 300))
 
     def _wipe(self, wish: Wish) -> None:
-        """Who joins loses its disk. It has signed nothing yet, so it may come back under its id."""
+        """Wipe the joining validator's disk. It has not signed anything yet, so it may return under
+        the same id.
+        """
         nodes = {*wish.change.ids, *self.world.epochs.spares}
         for host in self.world.hosts:
             waits = isinstance(host.core, Replica) and not host.core.votes
@@ -298,7 +310,7 @@ class Changing:
         self.world.cut(self.nemesis.pairs(self.draw), self.draw.random() < 0.5, self.draw.choice((200, 700, 2_500)))  # fmt: skip
 
     def _haunt(self, vote: Vote) -> None:
-        """A hostile member that was put out votes as the others do."""
+        """Make each removed Byzantine validator send the same vote as the current validators."""
         for ghost in self.ghosts:
             signed = vote_message(
                 self.clients.purse.chain, 0, Epoch(vote.epoch), vote.view, vote.height,

@@ -1,8 +1,11 @@
-"""Keys of a run: vote keys that cost a microsecond behind the real ports, clients' keys that are real.
+"""Keys for a simulation run: fast fake vote keys behind the real interfaces, and real client keys.
 
-A fake signature is a keyed BLAKE2b: deterministic, 64 bytes, and nobody but the key's owner makes one, which is all that the
-protocol relies on. One run in twenty uses Ed25519. Transactions carry real secp256k1 signatures; a body is checked once per
-run and shared between the nodes, for the check is pure.
+A fake signature is a keyed BLAKE2b hash that takes about a microsecond. It is deterministic, 64
+bytes long, and can be made only by the key's owner, which is all that the protocol relies on. One
+run in twenty uses Ed25519.
+
+Transactions carry real secp256k1 signatures. Verification is pure, so each body is verified once
+per run and the nodes share the result.
 """
 
 from dataclasses import dataclass, field
@@ -24,7 +27,7 @@ from tallystick.node.core.mempool.admission import BodyChecker
 
 
 class VoteKeys:
-    """The members' vote keys, fake or real."""
+    """The validators' vote keys, fake or real."""
 
     def __init__(self, members: int, real: bool) -> None:
         self._real = real
@@ -44,7 +47,9 @@ class VoteKeys:
         return blake2b(message, key=self._secrets[node]).digest()
 
     def sign_for_the_ledger(self, node: int, message: bytes) -> bytes:
-        """What contracts verify is always a real signature, by the same key."""
+        """Return a real signature with the node's vote key, because contracts always verify real
+        signatures.
+        """
         return self._private[node].sign(message)
 
     def verify(self, key: bytes, message: bytes, signature: bytes) -> bool:
@@ -56,7 +61,7 @@ class VoteKeys:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """`node.core.ports.VoteSigner`."""
+    """The simulator's implementation of `node.core.ports.VoteSigner`."""
 
     node: NodeId
     keys: VoteKeys
@@ -67,7 +72,7 @@ class Signer:
 
 @cache
 def spend_key(number: int) -> PrivateKey:
-    """A client's key; the same in every run."""
+    """Return a client's private key, which is the same in every run."""
     return PrivateKey(sha256(b"spend key %d" % number).digest())
 
 
@@ -85,7 +90,7 @@ class Purse:
         self.digest = Digester(Domain(self.chain, hash_)).digest
 
     def sign(self, draft: Transaction, *keys: int) -> bytes:
-        """The encoded transaction with one good signature for each key, sorted by key."""
+        """Return the encoded transaction with one valid signature per key, sorted by key."""
         digest = self.digest(draft)
         witnesses = [
             Witness(0, spend_public(key), spend_key(key).sign_recoverable(digest, hasher=None)[:64])
@@ -97,7 +102,7 @@ class Purse:
 
 @dataclass(slots=True)
 class Bodies:
-    """`BodyChecker` with a memory."""
+    """A `BodyChecker` that caches its results."""
 
     checker: BodyChecker
     known: dict[bytes, BodyVerdict] = field(default_factory=dict)
@@ -111,11 +116,11 @@ class Bodies:
         return verdict
 
     def verdict_of(self, body: BodyId) -> BodyVerdict:
-        """Of a body that has been checked."""
+        """Return the cached result for a body that has already been checked."""
         return self.by_id[body]
 
     def raw_of(self, body: BodyId) -> bytes:
-        """A good transaction's bytes."""
+        """Return the bytes of a valid transaction."""
         verdict = self.by_id[body]
         if not isinstance(verdict, CheckedBody):
             raise KeyError(body)

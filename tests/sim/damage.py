@@ -1,7 +1,8 @@
-"""What becomes of a disk: one row is lost, changed, or stands where another belongs.
+"""Simulates disk corruption by deleting, modifying or misplacing one database row.
 
-Decided here: which row, and whether somebody could still mend it. A repair executes from the first block, so it needs a member whose
-disk is sound, that kept every transaction, and that is not behind the damaged ones: of such members one is left at least.
+This module chooses the row and determines whether a repair is still possible. A repair executes
+from the first block, so it needs a validator that has an intact disk, has kept every transaction,
+and is not behind the damaged nodes. At least one such validator always remains.
 """
 
 from collections.abc import Iterable
@@ -17,7 +18,9 @@ TABLES = (schema.BLOCK, schema.LINK, schema.ACCOUNT, schema.RECORD, schema.TAKEN
 
 
 def damage(draw: Random, store: SimStore) -> str | None:
-    """Damage one row; how, as in "lost a row of b", or None when nothing is different now."""
+    """Corrupt one row. Return a description such as "lost a row of b", or None if nothing
+    changed.
+    """
     table = draw.choice(TABLES)
     rows = list(store.scan(table))
     if len(rows) < 2:
@@ -35,13 +38,13 @@ def damage(draw: Random, store: SimStore) -> str | None:
 
 
 def height_of(host: Host) -> int:
-    """Of the last final block that any row on its disk speaks of."""
+    """Return the height of the last final block that any row on the host's disk refers to."""
     final = host.disk.store.get(schema.FINAL)
     return 0 if final is None else highest(host.disk.store, final_of(final)[0])
 
 
 def keepers(hosts: Iterable[Host], height: int) -> list[Host]:
-    """Of these sound hosts, the members that could give anybody every block up to `height`."""
+    """Return the validators among these intact hosts that can serve every block up to `height`."""
     return [
         host
         for host in hosts

@@ -1,9 +1,13 @@
-"""A node's disk: batches wait, are written together, and what was not written is lost in a crash.
+"""A simulated disk that queues batches, writes them together, and loses unwritten data in a crash.
 
-The order is the driver's: database, guard, release. A crash may fall before the database, between database and guard, or
-between guard and release; the nemesis arms one of these and the next write that carries a guard record runs into it. It may
-also tear the write: of several batches a prefix is kept, and of the guard's file, in its real format, any number of bytes.
-A failing disk raises `OperationalError`, as the store does, and its node halts.
+Writes follow the driver's order: database, double-sign guard, release of messages. A crash can
+occur before the database write, between the database and the guard, or between the guard and the
+release. The nemesis arms one of these crash points, and the next write with a guard record triggers
+it.
+
+A crash can also tear the write, keeping a prefix of the batches or any number of bytes of the guard
+file in its real format. A failing disk raises `OperationalError`, like the real store, and its node
+halts.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,15 +23,18 @@ from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.sim.plan import HOLES
 
 BEFORE = ("before the batch", "torn batch", HOLES)
-"""Points of a crash at which a write of upkeep, which is one batch, is not there afterwards."""
+"""The crash points at which a maintenance write, which is a single batch, is lost."""
 
 
 PAGE_BYTES = 4096
 
 
 def whole_despite_holes(sizes: list[int], draw: Random) -> int:
-    """Of several batches in one write, how many can be read after a power cut. Any of its pages may have stayed zeros, and what follows
-    the first hole is left out, whole or not: nobody was told of it."""
+    """Return how many batches of one write are readable after a power failure.
+
+    Any page may remain zeroed. Everything after the first hole is discarded, even if it is intact,
+    because it was never acknowledged.
+    """
     pages = range(-(-sum(sizes) // PAGE_BYTES))
     holes = [page for page in pages if draw.random() < 0.5]
     end = holes[0] * PAGE_BYTES if holes else sum(sizes)
@@ -36,7 +43,7 @@ def whole_despite_holes(sizes: list[int], draw: Random) -> int:
 
 
 class PowerLost(Exception):
-    """The crash that was armed has come."""
+    """Raised when an armed crash is triggered."""
 
 
 class SimStore(MemoryStore):
@@ -61,16 +68,18 @@ class SimStore(MemoryStore):
 
 
 SYNCED_AFTER = 3
-"""So many records of the guard wait for one sync of its file."""
+"""The number of guard records written per sync of the guard file."""
 
 
 class SimGuard(MemoryGuard):
-    """A guard whose file is synced at its first record and then now and then, and that can be torn at any byte."""
+    """A double-sign guard whose file is synced at the first record and periodically afterwards, and
+    can be torn at any byte.
+    """
 
     def __init__(self, record: bytes | None = None) -> None:
         super().__init__(record)
         self._slots: list[tuple[int, bytes]] = [] if record is None else [(1, record)]
-        """Sequence and record of each synced slot of the file, the older one first."""
+        """The sequence number and record of each synced slot, oldest first."""
         self._unsynced = 0
 
     def write(self, record: bytes) -> None:
@@ -85,12 +94,16 @@ class SimGuard(MemoryGuard):
             self._unsynced = 0
 
     def lose_unsynced(self) -> None:
-        """The power fails: the database, which is synced first, has what is lost here."""
+        """Drop unsynced records, as in a power failure. The database is synced first and still has
+        them.
+        """
         self._record = self._slots[-1][1] if self._slots else None
         self._unsynced = 0
 
     def tear(self, record: bytes, part: float) -> None:
-        """The power fails when `part` (0 to 1) of the new slot's bytes are on the disk."""
+        """Simulate a power failure after the fraction `part` (0 to 1) of the new slot has been
+        written.
+        """
         image = bytearray(2 * SLOT_BYTES)
         for sequence, kept in self._slots:
             _put(image, sequence, slot_of(sequence, kept))
@@ -121,7 +134,7 @@ class Write:
 
 
 def size_of(batch: DiskBatch) -> int:
-    """About its bytes in the database's log."""
+    """Return the approximate size of a batch in the database log, in bytes."""
     return 12 + sum(len(key) + len(value or b"") + 6 for key, value in batch.pairs.items())
 
 
@@ -134,19 +147,21 @@ class Disk:
     waiting: list[Write] = field(default_factory=list)
     writing: bool = False
     crash_point: str | None = None
-    """Where the next write of a guard record ends in a crash."""
+    """The point at which the next write of a guard record crashes."""
     tear_at: float = 0.5
-    """How far a torn write came, as a part of the whole."""
+    """The fraction of a torn write that reaches the disk."""
     read_fails: bool = False
-    """The next read that the core needs of the database raises."""
+    """Whether the core's next database read raises an error."""
     write_fails: str | None = None
-    """The next write raises; what it wrote is "kept" or "lost", and nobody knows which."""
+    """If set, the next write raises an error. Its data is "kept" or "lost", and the node cannot
+    tell which.
+    """
     full: bool = False
-    """Every write raises."""
+    """Whether the disk is full, so that every write raises an error."""
     beside: dict[str, SimStore | str] = field(default_factory=dict)
-    """What else stands in the data folder, by name: databases and small files of upkeep."""
+    """The other contents of the data directory, by name: databases and small maintenance files."""
     changes_left: int | None = None
-    """The power fails after so many more changes by upkeep."""
+    """The number of maintenance changes left before the power fails."""
 
     @property
     def failing(self) -> bool:
@@ -156,8 +171,11 @@ class Disk:
         self.waiting.append(Write(batch, after, self.store.mark))
 
     def write(self, together: int, written: Callable[[Write], None]) -> None:
-        """Make the first `together` batches durable as one write, then tell of each. Raises `PowerLost` when armed, and
-        `OperationalError` when the disk fails: then nothing is released."""
+        """Persist the first `together` batches in one write, then call `written` for each.
+
+        Raise `PowerLost` if a crash is armed, or `OperationalError` if the disk fails. In both
+        cases nothing is released.
+        """
         group, self.waiting = self.waiting[:together], self.waiting[together:]
         records = [write.batch.guard for write in group if write.batch.guard is not None]
         self._fail(group)
@@ -165,7 +183,7 @@ class Disk:
         if point == "before the batch":
             raise PowerLost
         if point == "torn batch":
-            # A database batch is atomic: the torn one is dropped whole when the log is read again.
+            # Database batches are atomic, so log recovery drops the torn batch entirely.
             self.store.write([write.batch.pairs for write in group[: int(self.tear_at * together)]])
             raise PowerLost
         if point == HOLES:
@@ -197,11 +215,13 @@ class Disk:
         raise OperationalError("the disk did not confirm a write")
 
     def change(self, change: Callable[[], None]) -> None:
-        """One durable change by a process of upkeep: it happens at once or not at all, whatever is armed."""
+        """Apply one durable change for a maintenance process. The change is atomic under any armed
+        fault.
+        """
         if self.full:
             raise OperationalError("no space left on the disk")
         if self.changes_left == 0 or self.crash_point in BEFORE:
-            self.changes_left = 0  # whoever cleans up behind the failure has no power either
+            self.changes_left = 0  # cleanup code must not write after the power failure
             raise PowerLost
         if self.write_fails != "lost":
             change()
@@ -214,7 +234,7 @@ class Disk:
             self.changes_left -= 1
 
     def crash(self) -> None:
-        """Only what was written is left."""
+        """Discard everything that has not been written."""
         self.waiting.clear()
         self.writing = self.read_fails = False
         self.crash_point = self.write_fails = self.changes_left = None
@@ -222,16 +242,16 @@ class Disk:
         self.guard.lose_unsynced()
 
     def heal(self) -> None:
-        """Whatever was armed does not come any more."""
+        """Disarm all pending disk faults."""
         self.crash_point = self.write_fails = self.changes_left = None
         self.read_fails = self.full = False
 
     def copy(self) -> "Copy":
-        """A backup of the whole machine, taken between two steps."""
+        """Return a backup of the whole machine, taken between two steps."""
         return Copy(self.store.snapshot(), self.guard.read())
 
     def restore(self, copy: "Copy") -> None:
-        """Database and guard go back together."""
+        """Roll back the database and the double-sign guard together."""
         self.crash()
         self.store, self.guard = SimStore(copy.database), SimGuard(copy.guard)
 

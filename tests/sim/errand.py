@@ -1,7 +1,8 @@
-"""A process that looks after a ledger while its node stands still: `--join`, `ledger repair` and the like, in virtual time.
+"""Runs a maintenance command, such as `--join` or `ledger repair`, in virtual time while its node
+is stopped.
 
-It runs the functions behind those commands, with the peers that they ask over simulated links, on an event loop of its own. To the
-kernel it is what a core is: it hears events and gives effects.
+The real functions behind those commands run on a separate event loop and reach peers over simulated
+connections. The kernel treats the process like a core, which takes events and returns effects.
 """
 
 import asyncio
@@ -18,11 +19,13 @@ from tallystick.node.maintenance.peer_client import PeerLinks
 from tests.sim.loop import Loop
 
 Work = Callable[[Callable[[], PeerLinks]], Awaitable[Any]]
-"""Takes what opens the links to its peers."""
+"""A maintenance task. Its argument opens the connections to its peers."""
 
 
 class SimLinks:
-    """`node.maintenance.peer_client.PeerLinks`: peers come and go before anybody listens, too."""
+    """A simulated `node.maintenance.peer_client.PeerLinks`. Peers can connect and disconnect before
+    a listener is attached.
+    """
 
     def __init__(self) -> None:
         self.sent: list[SendNow] = []
@@ -43,7 +46,7 @@ class SimLinks:
         self.sent.append(SendNow(to, frame))
 
     def hear(self, event: Event) -> None:
-        """What the network tells this process."""
+        """Deliver a network event to this process."""
         sink = self._sink
         match event:
             case PeerUp(peer):
@@ -59,7 +62,7 @@ class SimLinks:
 
 
 class Errand:
-    """One run of one command; `task` has what it came to."""
+    """One run of a maintenance command. `task` holds its result."""
 
     def __init__(self, name: str, work: Work, now_ms: int) -> None:
         self.name = name
@@ -71,7 +74,7 @@ class Errand:
         return await work(lambda: self._links)
 
     def handle(self, event: Event, now_ms: int) -> Effects:
-        """Hear one event, and go on as far as that leads."""
+        """Handle one event and run the command until it blocks."""
         self._loop.now_ms = now_ms
         with capture_logs() as lines:
             self._links.hear(event)
@@ -84,7 +87,7 @@ class Errand:
         )
 
     def kill(self) -> None:
-        """The process is gone. Whatever it cleans up on its way out must not reach the disk."""
+        """Kill the process. Its cleanup code must not reach the disk."""
         if not self.task.done():
             self.task.cancel()
             self._loop.run()
@@ -96,6 +99,6 @@ def _facts(line: Mapping[str, object]) -> dict[str, object]:
 
 
 def outcome(task: asyncio.Task[Any]) -> Any:
-    """What a task that is done came to: its result, or its error."""
+    """Return a finished task's result, or its exception if it failed."""
     error = task.exception()
     return task.result() if error is None else error

@@ -1,6 +1,8 @@
-"""A host's data folder as upkeep sees it (`node.maintenance.ports.Folder`): the ledger in use, and what is made beside it.
+"""A simulated data directory for maintenance commands (`node.maintenance.ports.Folder`), with the
+active ledger and the files created alongside it.
 
-Every change is one step of the disk, which may fail before or after it, or lose its power there.
+Each change is one disk operation. The disk may fail before or after it, or lose power at that
+point.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +16,7 @@ LEDGER = "ledger"
 
 
 class HeldStore:
-    """A database in the hand of one process (`node.maintenance.ports.WritableStore`)."""
+    """A database opened by one process (`node.maintenance.ports.WritableStore`)."""
 
     def __init__(self, disk: Disk, store: SimStore) -> None:
         self._disk, self._store = disk, store
@@ -38,11 +40,13 @@ class HeldStore:
         self._disk.change(lambda: self._store.write(batches))
 
     def close(self) -> None:
-        """Nothing to let go of."""
+        """Do nothing, because there are no resources to release."""
 
 
 class SimFolder:
-    """The folder of one host. Its ledger is the store that the node runs on, or nothing while that is empty."""
+    """One host's data directory. Its ledger is the node's store, and counts as missing while that
+    store is empty.
+    """
 
     def __init__(self, name: str, disk: Disk) -> None:
         self.path = Path(name)

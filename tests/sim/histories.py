@@ -1,9 +1,13 @@
-"""Is a recorded history strictly serialisable: is there one order of its operations that a sequential model explains, and that
-puts whatever had ended before something else began in front of it? For operations on one object that is linearizability.
+"""Checks whether a recorded history is strictly serialisable.
 
-Source: J. Wing and C. Gong, "Testing and Verifying Concurrent Objects" (1993), with G. Lowe's memory of (set of operations
-placed, state) from "Testing for linearizability" (2017). Exponential at worst; a history with a known total order, as a
-ledger's, is checked by `checkers.history` in one pass.
+A history is strictly serialisable if some order of its operations satisfies a sequential model and
+respects real time: an operation that ended before another began comes first. For a single object,
+this is linearizability.
+
+Sources: J. Wing and C. Gong, "Testing and Verifying Concurrent Objects" (1993), with G. Lowe's
+memoisation of (operations placed, state) from "Testing for linearizability" (2017). The search is
+exponential in the worst case. `checkers.history` checks a history with a known total order, such as
+a ledger's, in one pass.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -11,15 +15,20 @@ from dataclasses import dataclass
 from typing import Any
 
 Step = Callable[[Any, Any, Any], Hashable | None]
-"""(state, call, answer) → the state afterwards, None if the model cannot answer so. `UNKNOWN`: nobody heard the answer."""
+"""A model's transition function. It maps (state, call, answer) to the next state, or to None if the
+answer is impossible. An answer of `UNKNOWN` was never observed.
+"""
 
 UNKNOWN = object()
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """`invoked` and `returned` are moments of one clock, all different. `returned` None: it never came back, so it may have
-    happened at any later moment, or never."""
+    """One operation in a history. `invoked` and `returned` are distinct timestamps from one clock.
+
+    If `returned` is None, the operation never returned, and may have taken effect at any later time
+    or not at all.
+    """
 
     invoked: int
     returned: int | None
@@ -28,7 +37,9 @@ class Operation:
 
 
 class _Line:
-    """Calls and returns in the order of time, as a list out of which operations are lifted and into which they are put back."""
+    """A time-ordered list of calls and returns, from which the search removes and reinserts
+    operations.
+    """
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         moments = [(each.invoked, number, True) for number, each in enumerate(operations)]
@@ -69,11 +80,13 @@ class _Line:
 def strictly_serialisable(
     operations: Sequence[Operation], first_state: Hashable, step: Step
 ) -> bool:
-    """Whether some order explains every answer. True for an empty history: there is nothing to check."""
+    """Return whether some order of the operations explains every response. An empty history
+    passes.
+    """
     line = _Line(operations)
     state, placed = first_state, 0
     owed = len(line.return_at)
-    """Operations that returned must be placed; the others may be."""
+    """Operations that returned must be placed in the order; the others are optional."""
     undo: list[tuple[int, Hashable]] = []
     seen: set[tuple[int, Hashable]] = set()
     at = line.first
@@ -93,7 +106,7 @@ def strictly_serialisable(
             else:
                 at = line.next[at]
             continue
-        # Something returned before anything that is left could have happened: the last choice was wrong.
+        # An operation returned before any remaining one could take effect, so backtrack.
         if not undo:
             return False
         number, state = undo.pop()
@@ -104,14 +117,16 @@ def strictly_serialisable(
     return True
 
 
-# -- models ------------------------------------------------------------------------------------------------------------
+# -- models ----------------------------------------------------------------------------------------
 
 REFUSED = "refused"
-"""A comparison that failed, or a payment without funds."""
+"""The response to a failed compare-and-swap, or to a payment with insufficient funds."""
 
 
 def register(state: Any, call: Any, answer: Any) -> Hashable | None:
-    """State (value,). Calls ("read",), ("write", v), ("cas", expected, new)."""
+    """Model a register. The state is (value,), and the calls are ("read",), ("write", v) and
+    ("cas", expected, new).
+    """
     match call:
         case ("read",):
             return state if answer in ((), state) or answer is UNKNOWN else None
@@ -127,7 +142,9 @@ def register(state: Any, call: Any, answer: Any) -> Hashable | None:
 
 
 def text(state: Any, call: Any, answer: Any) -> Hashable | None:
-    """One key of a store: state is its text. Calls ("get",), ("put", s), ("append", s)."""
+    """Model one key of a key-value store. The state is its text, and the calls are ("get",),
+    ("put", s) and ("append", s).
+    """
     match call:
         case ("get",):
             return state if answer is UNKNOWN or answer == state else None
@@ -139,9 +156,12 @@ def text(state: Any, call: Any, answer: Any) -> Hashable | None:
 
 
 def bank(state: Any, call: Any, answer: Any) -> Hashable | None:
-    """State: sorted ((account, asset), amount) without zeros. Calls ("issue", creditor, asset, amount), ("transfer", debtor,
-    creditor, asset, amount), ("read", account, asset), ("other",); answers "settled", `REFUSED`: not covered, an amount for a
-    read, anything else: refused for a reason that money does not explain."""
+    """Model a bank whose state is the sorted non-zero balances, as ((account, asset), amount).
+
+    The calls are ("issue", creditor, asset, amount), ("transfer", debtor, creditor, asset, amount),
+    ("read", account, asset) and ("other",). The answer is "settled", `REFUSED` for insufficient
+    funds, or an amount for a read. Any other answer is a rejection unrelated to balances.
+    """
     held = dict(state)
     match call:
         case ("read", account, asset):

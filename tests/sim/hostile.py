@@ -1,7 +1,7 @@
-"""Arbitrary members: correct code behind a network card that lies. Up to f of them, and nothing may break.
+"""Simulates Byzantine validators by tampering with the outgoing frames of a correct core. The
+network must tolerate up to f of them.
 
-Each takes the frames that its honest core wants to send and sends others. It has its own vote key, so what it signs is
-genuine; it has nobody else's.
+Each one can make valid signatures with its own vote key, but has no other validator's key.
 """
 
 from collections.abc import Callable
@@ -59,12 +59,12 @@ from tests.sim.crypto import VoteKeys
 FIRST = Epoch(0)
 
 Make = Callable[[], bytes]
-"""Gives a well-formed transaction of this network."""
+"""A function that returns a well-formed transaction for this network."""
 
 
 @dataclass(slots=True)
 class Hostile:
-    """One arbitrary member. `outgoing` says what really leaves for one peer."""
+    """One Byzantine validator. `outgoing` returns the frames that it actually sends to a peer."""
 
     node: int
     nature: str
@@ -72,9 +72,9 @@ class Hostile:
     keys: VoteKeys
     genesis: Genesis
     far_future: Make
-    """A signed transaction whose deadline lies further ahead than the network allows."""
+    """Makes a signed transaction whose deadline is further ahead than the network allows."""
     epoch: Epoch = FIRST
-    """Of what it said last."""
+    """The epoch of the last message that this validator sent."""
 
     @property
     def chain(self) -> int:
@@ -105,7 +105,7 @@ class Hostile:
             case _:
                 return [frame]
 
-    # -- consensus -----------------------------------------------------------------------------------------------------
+    # -- consensus ---------------------------------------------------------------------------------
 
     def _consensus(self, frame: bytes, change: Callable[[Message], Message]) -> list[bytes]:
         channel, payload = unpack(frame)
@@ -114,7 +114,9 @@ class Hostile:
         return [pack(channel, MESSAGE.encode(change(MESSAGE.decode(payload))))]
 
     def _wrong_link(self, message: Message) -> Message:
-        """Half of its proposals claim another result, or another history, for the same transactions."""
+        """Alter half of the proposals to claim a different result or history for the same
+        transactions.
+        """
         if not isinstance(message, Proposal) or self.draw.random() < 0.5:
             return message
         data = BLOCK_DATA.decode(message.block)
@@ -133,7 +135,9 @@ class Hostile:
         )
 
     def _too_long(self, message: Message) -> Message:
-        """One in eight of its proposals names more transactions than any genesis may allow."""
+        """Alter one proposal in eight to list more transactions than any genesis document
+        allows.
+        """
         if not isinstance(message, Proposal) or self.draw.random() < 0.875:
             return message
         data = BLOCK_DATA.decode(message.block)
@@ -141,7 +145,9 @@ class Hostile:
         return self._proposal(message.view, long)
 
     def _forget(self, message: Message) -> Message:
-        """Its view changes show no certificate, and half of its votes are for a block that nobody knows."""
+        """Strip the certificates from view changes, and redirect half of the votes to an unknown
+        block.
+        """
         if isinstance(message, ViewChange) and message.signer == self.node:
             signed = view_change_message(
                 self.chain, 0, self.epoch, message.view, 0, View(0), Height(0), Link(bytes(32))
@@ -156,7 +162,7 @@ class Hostile:
             return replace(message, link=link, signature=self.keys.sign(self.node, signed))
         return message
 
-    # -- catching up ---------------------------------------------------------------------------------------------------
+    # -- catching up -------------------------------------------------------------------------------
 
     def _lie(self, frame: bytes) -> list[bytes]:
         channel, payload = unpack(frame)
@@ -193,7 +199,9 @@ class Hostile:
                 return replace(run, blocks=(moved, *run.blocks[1:]))
 
     def _false_outlines(self, run: Outlines) -> CatchUpMessage:
-        """Half of them are true: whoever lies always is found at once."""
+        """Falsify half of the block outline responses. A peer that always lied would be detected
+        immediately.
+        """
         draw, last = self.draw, run.blocks[-1]
         match draw.randrange(10):
             case 0:
@@ -213,7 +221,9 @@ class Hostile:
                 return run
 
     def _false_state(self, chunk: StateChunk) -> CatchUpMessage:
-        """Rows are left out, doubled, swapped or never end; or the state is forgotten in the middle."""
+        """Falsify a snapshot chunk: omit, duplicate or swap rows, never finish, or drop the
+        snapshot midway.
+        """
         draw, rows = self.draw, chunk.rows
         match draw.randrange(12):
             case 0:
@@ -232,10 +242,10 @@ class Hostile:
             case _:
                 return chunk
 
-    # -- noise ---------------------------------------------------------------------------------------------------------
+    # -- noise -------------------------------------------------------------------------------------
 
     def _noise(self, frame: bytes) -> list[bytes]:
-        """A third of its frames arrive damaged, cut or doubled; some are nothing at all."""
+        """Corrupt, truncate or duplicate a third of the frames. Some are replaced with garbage."""
         draw = self.draw
         match draw.randrange(9):
             case 0:
@@ -249,7 +259,9 @@ class Hostile:
                 return [frame]
 
     def _withhold(self, frame: bytes) -> list[bytes]:
-        """Its clients' transactions reach half of the members, and it answers no question about them."""
+        """Forward client transactions to only half of the validators, and ignore requests for
+        them.
+        """
         channel, payload = unpack(frame)
         if channel is Channel.BODIES:
             message = BODY_MESSAGE.decode(payload)
@@ -258,7 +270,7 @@ class Hostile:
         return [frame]
 
     def _stuffing(self, to: int) -> list[bytes]:
-        """Now and then something that nobody asked for, meant to fill a queue or a memory."""
+        """Occasionally return unsolicited messages that try to exhaust a queue or memory."""
         draw = self.draw
         if draw.random() < 0.9:
             return []
@@ -287,7 +299,7 @@ class Hostile:
 
 @dataclass(frozen=True, slots=True)
 class Overfilled:
-    """A pool that gives whoever makes blocks four times of what he may take."""
+    """A mempool that gives the block builder four times as much as it asks for."""
 
     pool: Mempool
 
@@ -296,12 +308,14 @@ class Overfilled:
 
 
 def overfill(core: Replica) -> None:
-    """This member's own core executes what it makes, so that nothing is wrong with its blocks but their size."""
+    """Make a validator build oversized blocks. Its own core executes them, so they are valid except
+    for their size.
+    """
     core.proposing = changed(core.proposing, pool=Overfilled(core.pool))  # type: ignore[arg-type]
 
 
 def readable(frame: bytes) -> bool:
-    """Whether the frame is a frame at all."""
+    """Return whether `frame` can be unpacked."""
     try:
         unpack(frame)
     except Refused:

@@ -1,4 +1,4 @@
-"""One machine of the simulated network: what runs there, a disk, a clock, and what it has not heard yet."""
+"""A machine in the simulated network, with its process, disk, clock and undelivered events."""
 
 from dataclasses import dataclass, field
 
@@ -17,37 +17,41 @@ OBSERVER = 1_000
 
 @dataclass(slots=True)
 class Host:
-    """One machine with one process, which may be down, paused or alive."""
+    """One machine with one process, which may be down, paused or running."""
 
     name: str
     node: NodeId
     honest: bool
     clock: Clock
-    """Steady, where the machine's clock is set by minutes (`set_ms`)."""
+    """The host's clock. It serves as the monotonic clock in runs that step the wall clock by
+    minutes (`set_ms`).
+    """
     set_ms: int = 0
-    """How far people or time servers have set the time of day ahead of it."""
+    """How far an operator or time server has set the wall clock ahead of `clock`."""
     wall: WallClock | None = None
-    """What the running node reads then; None: it reads `clock` alone."""
+    """The running node's wall clock, or None if the node reads only `clock`."""
     began_ms: int = 0
-    """`set_ms` when the node began: its steady time is so much more than `clock`."""
+    """The value of `set_ms` when the node started, which is the offset of its monotonic time from
+    `clock`.
+    """
     told_ms: int = 0
-    """What it was last told of its time of day."""
+    """The wall clock offset that was last reported to the node."""
     disk: Disk = field(default_factory=Disk)
     core: Replica | Follower | None = None
     errand: Errand | None = None
-    """What runs in the node's place while its ledger is looked after."""
+    """The maintenance command that is running instead of the node, if any."""
     life: int = 0
     paused_until_ms: int = 0
     backlog: list[Event] = field(default_factory=list)
     tick_ms: int | None = None
     idle_ticks: list[int] = field(default_factory=list)
-    """When the last ticks came, with nothing else between them."""
+    """The times of the latest consecutive ticks, with no other event between them."""
     disk_factor: int = 1
     durable: tuple[int, bytes] = (0, b"")
-    """Height and link of the last final block that is on the disk."""
+    """The height and hash of the last final block on disk."""
     down_for_ms: int = 0
     lost: bool = False
-    """It is gone for ever, with its disk."""
+    """Whether the machine and its disk are permanently lost."""
 
     @property
     def process(self) -> Replica | Follower | Errand | None:
@@ -55,5 +59,5 @@ class Host:
 
     @property
     def up(self) -> bool:
-        """Something runs here and hears its peers."""
+        """Whether a process is running on this host and receiving from its peers."""
         return self.process is not None

@@ -1,8 +1,10 @@
-"""The kernel: one heap of virtual milliseconds, and the same `Replica` that runs in production in every host.
+"""The simulation kernel, which runs the production `Replica` on every host from one event queue in
+virtual milliseconds.
 
-Bytes cross the simulated network encoded. A host is a core, a disk, a clock and a network card; the driver's rules are here in
-small: persist, then release, in order; a `Tick` at the core's deadline; checks of bodies answered in any order. The run's
-trace digest covers every event and every frame, so two runs of one seed can be compared.
+Messages cross the simulated network in encoded form. A host consists of a core, a disk, a clock and
+a network interface. The kernel reproduces the driver's rules: persist, then release, in order; send
+a `Tick` at the core's deadline; and complete body checks in any order. The trace digest covers
+every event and frame, so two runs of a seed can be compared.
 """
 
 from collections.abc import Callable
@@ -70,7 +72,7 @@ from tests.sim.timeline import Timeline
 from tests.sim.workload import genesis_of
 
 SPIN_TICKS = 30
-"""So many ticks in a row, each within three milliseconds, are a busy loop."""
+"""This many consecutive ticks, each within three milliseconds of the last, count as a busy loop."""
 
 MakeReplica = Callable[[Genesis, Store, VoteSigner, GuardRecord, int, VerifyVote], Replica]
 
@@ -80,7 +82,7 @@ _ACCUSATIONS = frozenset({"peer-garbage", "equivocation", "double-vote", "bad-bo
 
 
 class Kernel(Timeline):
-    """Hosts, a network between them, and checkers over their shoulders."""
+    """The simulated hosts, the network between them, and the invariant checkers."""
 
     def __init__(self, plan: Plan, make_replica: MakeReplica = Replica) -> None:
         super().__init__()
@@ -95,10 +97,12 @@ class Kernel(Timeline):
         self.net = Net(Random(f"net/{plan.seed}"), plan.weather)
         self.trace = blake2b(digest_size=16)
         self.story: list[str] | None = None
-        """Every trace event as a line, when somebody replays the seed."""
+        """One line per trace event, collected only when a seed is replayed."""
         self.on_reply: dict[int, Callable[[tuple[Answer, ...]], None]] = {}
         self.reading: dict[int, int] = {}
-        """Token of a read that waits for a quorum → the greatest height that was known to a client when it began."""
+        """Maps the token of each pending quorum read to the highest height that any client knew
+        when the read began.
+        """
         self.hostile: dict[int, Hostile] = {}
         self.epochs = Epochs(self.genesis, self.keys)
         self.votes = self._statements()
@@ -112,24 +116,26 @@ class Kernel(Timeline):
         self.holders = Holders(self.bodies, self.chain.model)
         self.noted: dict[str, int] = {}
         self.halts = 0
-        """How often a failing disk stopped its node."""
+        """How often a disk failure halted a node."""
         self._told_down: set[Pair] = set()
         self._link_news: dict[tuple[str, NodeId], int] = {}
         self._side: dict[int, int] = {}
         self.healed = False
         self.hosts: list[Host] = []
         self.numbers: tuple[int, ...] = nodes
-        """Who hears what is said to everybody; an observer asks instead."""
+        """The nodes that receive broadcasts. An observer polls instead."""
         self.on_frame: Callable[[Host, bytes], None] | None = None
-        """Hears every frame that is put on the wire, when somebody waits for a certain one."""
+        """An optional callback that receives every sent frame."""
         self.errand_due: Callable[[Host], Errand | None] = lambda _: None
-        """What runs on a host before its node does, if anything."""
+        """Returns the maintenance command to run on a host before its node starts, if any."""
         self.may_be_lost: Callable[[Host], bool] = lambda _: True
-        """Whether the network bears that this machine is gone for ever."""
+        """Returns whether the network can tolerate the permanent loss of a machine."""
         self.reads: Callable[[Host, bytes], bool] = lambda *_: True
-        """Whether the release that runs on a host knows this transaction's kind."""
+        """Returns whether the release on a host supports a transaction's kind."""
         self.halts_rightly: Callable[[Host], bool] = lambda _: False
-        """Whether a host that halts does what it must: its release is too old for the ledger."""
+        """Returns whether a host is expected to halt because its release is too old for the
+        ledger.
+        """
         self.errand_over: Callable[[Host, Errand], None] = lambda *_: None
         for node in nodes:
             self._add_member(node)
@@ -141,7 +147,7 @@ class Kernel(Timeline):
             self.by_node.setdefault(host.node, []).append(host)
 
     def _statements(self) -> Votes | Ballots | VotesByEpoch | BallotsByEpoch:
-        """Who watches what leaves the network cards."""
+        """Create the checker for outgoing consensus messages."""
         raft, members = self.plan.engine == "raft", self.plan.members
         if self.plan.changes or self.genesis.spares:
             return BallotsByEpoch(self.epochs) if raft else VotesByEpoch(self.epochs)
@@ -161,7 +167,7 @@ class Kernel(Timeline):
             twin = Clock(clock.offset_ms, clock.drift_ppm)
             self.hosts.append(Host(f"node-{node}-twin", NodeId(node), False, twin))
 
-    # -- hosts ---------------------------------------------------------------------------------------------------------
+    # -- hosts -------------------------------------------------------------------------------------
 
     def start_all(self) -> None:
         late = {node for change in self.plan.changes if change.newcomer == "late" for node in change.ids}  # fmt: skip
@@ -170,7 +176,7 @@ class Kernel(Timeline):
                 self.start(host)
 
     def start(self, host: Host) -> None:
-        """A process begins with what its disk has. Its peers hear of it soon."""
+        """Start the host's process from its disk, and notify its peers shortly afterwards."""
         if host.lost:
             return
         host.life += 1
@@ -220,14 +226,14 @@ class Kernel(Timeline):
                 self._link(one, delay_ms, PeerUp(two.node))
 
     def _link(self, host: Host, delay_ms: int, news: PeerUp | PeerDown) -> None:
-        """News of a connection, in the order in which they happened."""
+        """Schedule a connection event, preserving the order of events for that peer."""
         pair = (host.name, news.peer)
         at_ms = max(self.now_ms + delay_ms, self._link_news.get(pair, 0))
         self._link_news[pair] = at_ms
         self.tell(host, at_ms - self.now_ms, news)
 
     def tell(self, host: Host, delay_ms: int, event: Event) -> None:
-        """The host hears an event after a delay, unless it has crashed by then."""
+        """Deliver an event to the host after a delay, unless the host crashes first."""
         life = host.life
         self.at(delay_ms, lambda: self._hear(host, life, event))
 
@@ -240,7 +246,7 @@ class Kernel(Timeline):
         self.step(host, event)
 
     def step(self, host: Host, event: Event) -> None:
-        """One event through one process, then every checker."""
+        """Pass one event to the host's process, then run all checkers."""
         process = host.process
         if process is None:
             return None
@@ -274,7 +280,9 @@ class Kernel(Timeline):
         return None
 
     def _does_not_spin(self, host: Host, event: Event) -> None:
-        """A core that asks for one tick after the other, and does nothing with them, burns a processor."""
+        """Check that the core is not in a busy loop, requesting tick after tick without doing any
+        work.
+        """
         if not isinstance(event, Tick):
             host.idle_ticks.clear()
             return
@@ -325,7 +333,7 @@ class Kernel(Timeline):
             host.tick_ms = None
             self._hear(host, life, Tick())
 
-    # -- disk ----------------------------------------------------------------------------------------------------------
+    # -- disk --------------------------------------------------------------------------------------
 
     def _begin_write(self, host: Host) -> None:
         disk, life = host.disk, host.life
@@ -353,14 +361,18 @@ class Kernel(Timeline):
         return None
 
     def _halts(self, host: Host, error: OperationalError) -> None:
-        """The disk failed: as in the driver, nothing is signed or sent any more, and the operator starts the node again."""
+        """Halt a node after a disk failure. As in the driver, it signs and sends nothing until the
+        operator restarts it.
+        """
         self.halts += 1
         if self.story is not None:
             self.story.append(f"{self.now_ms:6} {host.name:12} -- halts: {error}")
         self.crash(host, host.down_for_ms)
 
     def _written(self, host: Host, write: Write) -> None:
-        """The driver releases what waited for this batch, then tells the core."""
+        """Release the output that waited for this batch, then notify the core, as the driver
+        does.
+        """
         final = write.batch.pairs.get(schema.FINAL)
         if final is not None:
             host.durable = (int.from_bytes(final[:8], "big"), final[8:40])
@@ -370,7 +382,7 @@ class Kernel(Timeline):
             self._release(host, outgoing)
         self.tell(host, 0, Persisted(write.batch.token))
 
-    # -- what leaves ---------------------------------------------------------------------------------------------------
+    # -- outgoing messages -------------------------------------------------------------------------
 
     def _release(self, host: Host, outgoing: Outgoing) -> None:
         match outgoing:
@@ -398,7 +410,9 @@ class Kernel(Timeline):
                 self.crash(host, None)
 
     def checked(self, host: Host, raw: bytes) -> BodyVerdict:
-        """What the host's verifier says. Bytes are judged alike by all of one release, so it is asked once."""
+        """Return the host's verification result for a transaction. Results are cached, because all
+        hosts on one release agree.
+        """
         if not self.reads(host, raw):
             return BadBody(body_id(raw), RejectReason.MALFORMED, "an unknown kind")
         return self.bodies.check(raw)
@@ -435,17 +449,19 @@ class Kernel(Timeline):
                     self.tell(target, at_ms - self.now_ms, PeerFrame(sender, frame))
 
     def _same_side(self, host: Host, peer: int) -> bool:
-        """A twin hears only its own side of the world."""
+        """Return whether `peer` is on this host's side of the split. Each twin communicates only
+        with its own side.
+        """
         twins = self.by_node[host.node]
         if len(twins) == 1:
             return True
         return twins[self._side.setdefault(peer, self.draw.randrange(2))] is host
 
     def shuffle_sides(self) -> None:
-        """The wall between the twins moves."""
+        """Reassign the peers between the twins."""
         self._side.clear()
 
-    # -- clients -------------------------------------------------------------------------------------------------------
+    # -- clients -----------------------------------------------------------------------------------
 
     def submit(
         self,
@@ -455,7 +471,7 @@ class Kernel(Timeline):
         told: Callable[[tuple[Answer, ...]], None],
         patience_ms: int | None = None,
     ) -> None:
-        """Hand in transactions at one node; `told` hears its answer, if there ever is one."""
+        """Submit transactions to one node. `told` is called with the response, if one arrives."""
         token = self.next_count()
         for raw in bodies:
             self.clients.raws[body_id(raw)] = raw
@@ -466,15 +482,17 @@ class Kernel(Timeline):
             self.tell(host, patience_ms, ClientGone(token))
 
     def read_at_quorum(self, host: Host) -> None:
-        """A reader asks an honest host for a read that misses nothing which anybody knew of."""
+        """Request a linearizable quorum read from an honest host."""
         token = self.next_count()
         self.reading[token] = self.history.greatest
         self.tell(host, 0, ReadAtQuorum(token))
 
-    # -- the end of a process ----------------------------------------------------------------------------------------------
+    # -- crashes -----------------------------------------------------------------------------------
 
     def crash(self, host: Host, back_after_ms: int | None) -> None:
-        """The process is gone, with all that was not durable. None: it does not come back by itself."""
+        """Crash the host's process and discard everything that is not durable. If `back_after_ms`
+        is None, it does not restart automatically.
+        """
         if not host.up:
             return
         host.core = None
@@ -497,7 +515,7 @@ class Kernel(Timeline):
             self.at(back_after_ms, lambda: self.start(host) if not host.up else None)
 
     def lose(self, host: Host) -> None:
-        """The machine is gone for ever."""
+        """Remove the machine permanently."""
         self.crash(host, None)
         host.lost, host.honest = True, False
 
@@ -507,7 +525,7 @@ class Kernel(Timeline):
 
     @property
     def honest(self) -> list[Host]:
-        """Hosts that keep to the protocol, the observer among them."""
+        """The hosts that follow the protocol, including the observer."""
         return [host for host in self.hosts if host.honest]
 
 

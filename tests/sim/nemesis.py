@@ -1,7 +1,9 @@
-"""What goes wrong, when, and for how long. Draws one fault after the other from those that the plan allows, then heals all.
+"""The fault injector. It draws faults one at a time from those that the plan allows, and finally
+heals them all.
 
-A crash may fall at any boundary of a step's durability; everybody comes back with what was durable. Only clocks stay wrong; one that is
-set back stands still for its node, whose clock is monotone.
+A crash can occur at any durability boundary of a step, and each node restarts with its durable
+data. Only clock errors persist. A node's clock is monotonic, so a clock that is set back appears to
+stop.
 """
 
 from dataclasses import dataclass, field
@@ -15,14 +17,14 @@ TORN = (*LATER_CRASH_POINTS, HOLES)
 
 
 class Victims(Protocol):
-    """What the nemesis may do to the world."""
+    """The operations that the nemesis can perform on the simulated world."""
 
     @property
     def net(self) -> Net: ...
 
     @property
     def host_names(self) -> list[str]:
-        """All hosts, whether they run or not."""
+        """The names of all hosts, running or not."""
         ...
 
     @property
@@ -39,7 +41,9 @@ class Victims(Protocol):
     def slow_disk(self, name: str, factor: int, for_ms: int) -> None: ...
 
     def clock_jump(self, name: str, by_ms: int) -> None:
-        """Forward, or back with a negative number: a monotone clock stands still then."""
+        """Step a host's clock forwards, or backwards if `by_ms` is negative. A backward step pauses
+        a monotonic clock.
+        """
         ...
 
     def clock_set(self, names: list[str], by_ms: int, for_ms: int) -> None: ...
@@ -61,10 +65,10 @@ class Nemesis:
     draw: Random
     victims: Victims
     struck: dict[str, int] = field(default_factory=dict)
-    """How often it did what."""
+    """How often each fault was injected."""
 
     def strike(self) -> None:
-        """One fault."""
+        """Inject one fault."""
         if not self.plan.faults:
             return
         draw, victims = self.draw, self.victims
@@ -93,7 +97,7 @@ class Nemesis:
                 self._strike_later(fault, name)
 
     def _strike_later(self, fault: str, name: str) -> None:
-        """What the second stream adds."""
+        """Inject one of the faults that the second random stream adds."""
         draw, victims = self.draw, self.victims
         back_after_ms = draw.choice((1, 50, 400, 2_000))
         match fault:
@@ -121,7 +125,9 @@ class Nemesis:
                 raise ValueError(fault)
 
     def _wrong_clocks(self, name: str) -> tuple[list[str], int, int]:
-        """Of one machine, of more than may fail, or of all; by minutes, for one reading or for seconds."""
+        """Draw a clock error of several minutes that affects one machine, more than f, or all, and
+        lasts for one reading or for seconds.
+        """
         draw, names = self.draw, self.victims.host_names
         count = draw.choice((1, min(len(names), self.plan.faults_max + 1), len(names)))
         self.count(f"clock-set: {'all' if count == len(names) else count}")
@@ -130,7 +136,9 @@ class Nemesis:
         return chosen, by_ms, draw.choice((50, 1_500, 4_000))
 
     def pairs(self, draw: Random) -> set[Pair]:
-        """A cut of some shape. Where the shape has a choice of its own, the net draws it."""
+        """Return the links to cut for a partition of random shape. The network draws any choices
+        within that shape.
+        """
         net, nodes = self.victims.net, self.victims.nodes
         shape = draw.choice(self.plan.shapes)
         self.count(f"partition: {shape}")

@@ -1,7 +1,7 @@
-"""The network between nodes: delay, loss, duplication, reordering and cuts, for encoded frames only.
+"""The simulated network, which delays, loses, duplicates, reorders and blocks encoded frames.
 
-Between two nodes frames keep their order, as on a WebSocket, except for those that the weather lets overtake. A cut swallows
-frames in one direction; whether the two ends notice is drawn by the nemesis.
+Frames between two nodes stay in order, as on a WebSocket, unless the network conditions reorder
+them. A cut link drops frames in one direction. The nemesis decides whether the two ends notice.
 """
 
 from dataclasses import dataclass, field
@@ -17,13 +17,15 @@ class Net:
     draw: Random
     weather: Weather
     cut: set[Pair] = field(default_factory=set)
-    """(from, to): nothing arrives."""
+    """The (from, to) links on which all frames are dropped."""
     _latest: dict[Pair, int] = field(default_factory=dict)
-    """When the last frame in order arrives."""
+    """The arrival time of the last in-order frame on each link."""
     lost: int = 0
 
     def arrivals(self, sender: int, to: int, now_ms: int) -> list[int]:
-        """When the frame arrives: never, once, or twice."""
+        """Return a frame's arrival times: none if it is lost, one normally, and two if it is
+        duplicated.
+        """
         weather, draw = self.weather, self.draw
         if (sender, to) in self.cut or (weather.loss and draw.random() < weather.loss):
             self.lost += 1
@@ -46,21 +48,21 @@ class Net:
         return weather.delay_ms_min + int(self.draw.expovariate(1) * weather.delay_ms_mean)
 
     def isolate(self, node: int, nodes: list[int]) -> set[Pair]:
-        """Cut one node off, both ways."""
+        """Return the links that isolate one node in both directions."""
         return {pair for other in nodes if other != node for pair in ((node, other), (other, node))}
 
     def halves(self, nodes: list[int]) -> set[Pair]:
-        """Two groups of random size that do not hear each other."""
+        """Return the links that split the nodes into two groups of random size."""
         left = {node for node in nodes if self.draw.random() < 0.5}
         return {(a, b) for a in nodes for b in nodes if a != b and (a in left) != (b in left)}
 
     def bridge(self, nodes: list[int]) -> set[Pair]:
-        """Two halves that both hear one node in the middle."""
+        """Return the links that split the nodes into two groups that both reach one bridge node."""
         middle = self.draw.choice(nodes)
         return {pair for pair in self.halves(nodes) if middle not in pair}
 
     def ring(self, nodes: list[int]) -> set[Pair]:
-        """Each hears its two neighbours only."""
+        """Return the links to cut so that each node reaches only its two neighbours."""
         order = list(nodes)
         self.draw.shuffle(order)
         count = len(order)
@@ -73,5 +75,5 @@ class Net:
         }
 
     def one_way(self, nodes: list[int]) -> set[Pair]:
-        """Some directions are dead, the way back is not."""
+        """Return random links to cut in one direction only."""
         return {(a, b) for a in nodes for b in nodes if a != b and self.draw.random() < 0.3}

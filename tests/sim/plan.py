@@ -1,10 +1,12 @@
-"""What one seed plays: every number drawn from the seed, so that a seed is a whole network with its own weather.
+"""Derives the plan of a simulation run from its seed: the network, its conditions and its faults.
 
-Swarm testing (TigerBeetle's VOPR, FoundationDB's Buggify): a run has few faults at high intensity rather than all of them a
-little, and the tuning constants are drawn too: small blocks, short views and a pipeline of one make rare paths common.
+This is swarm testing, as in TigerBeetle's VOPR and FoundationDB's Buggify: a run has a few faults
+at high intensity instead of all faults at low intensity. Tuning constants are also randomised,
+because small blocks, short views and a pipeline depth of one make rare code paths common.
 
-Seeds of PBFT below `LATER_FROM` play what they always played. From there on, and in every seed of Raft, a second stream adds
-the later faults: torn and failing writes, a full disk, disks set back, clocks set back, rings and swizzles.
+PBFT seeds below `LATER_FROM` use only the first random stream. Higher seeds, and all Raft seeds,
+use a second stream that adds torn and failing writes, full disks, disk rollbacks, backward clock
+steps, ring partitions and swizzles.
 """
 
 from dataclasses import dataclass, replace
@@ -27,7 +29,7 @@ from tests.sim.upkeep import Upkeep
 Engine = Literal["pbft", "raft"]
 
 EPOCH_MS = 1_764_000_000_000
-"""What an exact clock shows when a run begins."""
+"""The reading of an accurate clock at the start of a run."""
 
 HOSTILE = (
     "wrong-clock-ahead",
@@ -43,12 +45,16 @@ HOSTILE = (
     "selective",
     "silent",
 )
-"""What an arbitrary member does; see `hostile`."""
+"""The behaviours of Byzantine validators; see `hostile`."""
 
 SET_BACK = "set-back"
-"""A correct member whose whole machine, guard and database, is restored from an older copy while it runs: it forgets what it
-signed, and cannot know unless its peers tell it. They may have been restarted too, so it counts among PBFT's arbitrary ones. Raft survives it only while
-they know better: see `Plan.set_back`."""
+"""A correct validator whose whole machine, including guard and database, is restored from an older
+backup during the run.
+
+It forgets what it signed, and only its peers can detect that. The peers may have restarted too, so
+under PBFT it counts as Byzantine. Raft tolerates it only while the peers remember its statements;
+see `Plan.set_back`.
+"""
 
 FAULTS = ("crash", "pause", "partition", "blackout", "slow-disk", "clock-jump")
 
@@ -60,63 +66,85 @@ LATER_FAULTS = (
     "clock-back",
     "swizzle",
 )
-"""Only where the second stream draws them."""
+"""Faults that only the second random stream draws."""
 
 LATER_FROM = 10_000
-"""The first seed of PBFT that draws from the second stream."""
+"""The first PBFT seed that uses the second random stream."""
 
 ASKING_FROM = 40_000
-"""The first seed of either engine in which readers ask for quorum reads and operators for hand-overs: a third stream."""
+"""The first seed, for both engines, with quorum reads and leadership transfers (third random
+stream).
+"""
 
 SETTING_BACK = range(1_000_000, 2_000_000)
-"""Seeds of Raft in which the whole machine of one member is set back: a stream of its own."""
+"""The Raft seeds in which one validator's whole machine is rolled back (separate random stream)."""
 
 CHANGING_FROM = 2_000_000
-"""The first seed of either engine in which members change in the middle of chaos, in three of four runs: a fourth stream."""
+"""The first seed, for both engines, that can change the validator set during the fault phase. Three
+runs in four do (fourth random stream).
+"""
 
 UPKEEP_FROM = 4_000_000
-"""The first seed of either engine in which ledgers are looked after while the others go on: a fifth stream."""
+"""The first seed, for both engines, with ledger maintenance while the network runs (fifth random
+stream).
+"""
 
 OVERFILLING_FROM = 8_000_000
-"""The first seed of PBFT in which an arbitrary member makes blocks above the bounds, in half of the runs: a stream of its own."""
+"""The first PBFT seed in which a Byzantine validator can propose oversized blocks. Half of the runs
+have one (separate random stream).
+"""
 
 OVERFILLER = "overfiller"
-"""An arbitrary member whose blocks hold more transactions and more work than genesis allows; else they are good, result and all."""
+"""A Byzantine validator whose blocks exceed the genesis limits on transactions and execution cost,
+but are otherwise valid.
+"""
 
 MENDING_FROM = 10_000_000
-"""The first seed of either engine in which several disks are damaged at once, also while members change, and archives are put
-back: a sixth stream."""
+"""The first seed, for both engines, that corrupts several disks at once, even during validator set
+changes, and restores archives (sixth random stream).
+"""
 
 ROTATING_FROM = 11_000_000
-"""The first seed of either engine in which accounts get other keys."""
+"""The first seed, for both engines, in which accounts rotate their keys."""
 
 PRUNING_LATE_FROM = 12_000_000
-"""The first seed of either engine in which old rows leave a running node some time after they were read, as they do in a real one."""
+"""The first seed, for both engines, in which online pruning deletes rows some time after reading
+them, as a real node does.
+"""
 
 ACCIDENTS_FROM = 13_000_000
-"""The first seed of either engine in which machines' clocks are set by minutes, disks are sick for seconds, and the write that a power cut
-interrupts has holes: a seventh stream."""
+"""The first seed, for both engines, with clock steps of minutes, disks that stall for seconds, and
+writes left with holes by a power failure (seventh random stream).
+"""
 
 RAISING_FROM = 14_000_000
-"""The first seed of either engine in which the level of the ledger is raised, with members of an older release among them."""
+"""The first seed, for both engines, with a protocol upgrade while some validators run an older
+release.
+"""
 
 WAITING_FROM = 15_000_000
-"""The first seed of either engine in which payments wait for people. The network begins at level 3 and is raised once more."""
+"""The first seed, for both engines, with held payments. The network starts at protocol level 3 and
+is upgraded once more.
+"""
 
 SCORING_FROM = 16_000_000
-"""The first seed of either engine in which a service gives fraud scores, and rule R28 reads them."""
+"""The first seed, for both engines, in which a service provides fraud scores for rule R28."""
 
 ACCIDENTS = ("clock-set", "sick-disk")
-"""Faults that only the seventh stream draws, each in most of its runs. Its clocks do not jump otherwise."""
+"""Faults that only the seventh random stream draws, each in most of its runs. These runs have no
+other clock jumps.
+"""
 
 HOLES = "write with holes"
-"""A crash point of the seventh stream: pages of the write came to the disk in any order, and the others are zeros."""
+"""A crash point of the seventh random stream: an arbitrary subset of the write's pages reaches the
+disk, and the rest are zeros.
+"""
 
 BANKS = 3
-"""Participants of every simulated network; bank of member n: n mod 3."""
+"""The number of banks in every simulated network. Validator n belongs to bank n mod 3."""
 
 SHAPES = ("isolate", "halves", "bridge", "one-way")
-"""Of a partition."""
+"""The shapes of a network partition."""
 
 CRASH_POINTS = (
     "now",
@@ -124,15 +152,19 @@ CRASH_POINTS = (
     "after the database",
     "after the guard",
 )
-"""Where a crash falls: between two steps, or at one of the boundaries of a step's durability."""
+"""Where a crash can occur: between two steps, or at a durability boundary within a step."""
 
 LATER_CRASH_POINTS = ("torn batch", "torn guard")
-"""In the middle of a write: of several batches some are whole and one is torn, which drops it; a torn record of the guard."""
+"""Crash points in the middle of a write: a torn batch, which is dropped while earlier batches
+survive, or a torn guard record.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """The network between nodes. Probabilities per frame, times in milliseconds."""
+    """The network conditions between nodes. Probabilities are per frame, and times are in
+    milliseconds.
+    """
 
     loss: float
     duplication: float
@@ -154,37 +186,39 @@ class Plan:
     parameters: Parameters
     weather: Weather
     disk_ms: tuple[int, int]
-    """A write takes this long, from and to."""
+    """The minimum and maximum duration of a disk write."""
     check_ms: tuple[int, int]
-    """So does the check of some bodies."""
+    """The minimum and maximum time to verify a batch of transaction bodies."""
     clock_offset_ms: dict[int, int]
     clock_drift_ppm: dict[int, int]
     hostile: dict[int, str]
-    """Arbitrary members, at most f."""
+    """The Byzantine validators and their behaviours. There are at most f."""
     faults: tuple[str, ...]
-    """What the nemesis may do in this run."""
+    """The faults that the nemesis may inject in this run."""
     crash_points: tuple[str, ...]
     shapes: tuple[str, ...]
-    """What a partition may look like."""
+    """The partition shapes allowed in this run."""
     fault_every_ms: int
     submissions_every_ms: int
     bodies_per_submission: int
     chaos_ms: int
     bad_share: float
-    """The part of submissions that is wrong on purpose."""
+    """The fraction of submissions that are deliberately invalid."""
     retry_ms: int
     validity_ms: tuple[int, int]
     quorum_read_every_ms: int = 0
-    """About so often a reader asks a member to be sure that it is not behind; 0: never."""
+    """The average interval between quorum reads, or 0 for none."""
     hand_over_every_ms: int = 0
-    """About so often an operator asks the leader to hand over; 0: never."""
+    """The average interval between leadership transfers, or 0 for none."""
     changes: tuple[MemberChange, ...] = ()
-    """Of the members, in the middle of chaos."""
+    """The validator set changes during the fault phase."""
     upkeep: Upkeep | None = None
     sets_clocks: bool = False
-    """Nodes have a steady clock beside a time of day that is set by minutes."""
+    """Whether nodes have a monotonic clock and a separate wall clock that is stepped by minutes."""
     set_back: int | None = None
-    """Raft: this member's whole machine is set back, once enough peers hold what it will have forgotten; then it is lost."""
+    """The Raft validator whose machine is rolled back once enough peers hold the statements that it
+    will forget. The machine is then lost.
+    """
 
     @property
     def quorum(self) -> int:
@@ -192,17 +226,17 @@ class Plan:
 
     @property
     def newcomers(self) -> tuple[int, ...]:
-        """Nodes that no epoch names yet."""
+        """The nodes that are not yet in any epoch's validator set."""
         return tuple(node for change in self.changes for node in change.ids)
 
     @property
     def faults_max(self) -> int:
-        """So many members may fail: arbitrarily (PBFT), or by crashes only (Raft)."""
+        """The number of faulty validators tolerated: Byzantine under PBFT, crashed under Raft."""
         return crashes_of(self.members) if self.engine == "raft" else faults_of(self.members)
 
 
 def plan_of(seed: int, engine: Engine = "pbft") -> Plan:
-    """Everything that the seed decides before the run begins."""
+    """Return the plan for `seed`, with everything that is decided before the run starts."""
     plan = _plan_of(seed, engine)
     if seed >= ASKING_FROM:
         plan = _asking(plan)
@@ -241,7 +275,9 @@ def _asking(plan: Plan) -> Plan:
 
 
 def _changing(plan: Plan) -> Plan:
-    """Three of four runs change their members. One that could not let a member go begins with four (PBFT) or three."""
+    """Add validator set changes to three runs in four. A network too small to lose a validator
+    starts with four (PBFT) or three (Raft).
+    """
     draw = Random(f"plan/changes/{plan.engine}/{plan.seed}")
     if draw.random() < 0.25:
         return plan
@@ -256,21 +292,25 @@ def _changing(plan: Plan) -> Plan:
 
 
 def _looked_after(plan: Plan) -> Plan:
-    """There is an observer, and in half of the runs one of the arbitrary members lies to whoever lacks something."""
+    """Add ledger maintenance and an observer. In half of the runs, one Byzantine validator lies to
+    nodes that are catching up.
+    """
     draw = Random(f"plan/upkeep/{plan.engine}/{plan.seed}")
     chaos_ms = max(plan.chaos_ms, 5_000)
     hostile = dict(plan.hostile)
     if plan.engine == "pbft" and plan.faults_max and draw.random() < 0.5:
         hostile[draw.choice(list(hostile) or range(plan.members))] = "liar-in-catch-up"
     drawn = upkeep.drawn(draw, chaos_ms)
-    if drawn.prunes_every_ms:  # what is old enough to go was ordered five seconds ago
+    if drawn.prunes_every_ms:  # transactions become prunable five seconds after they are ordered
         short = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
         plan = replace(plan, parameters=short, validity_ms=(200, 2_000))
     return replace(plan, observer=True, chaos_ms=chaos_ms, hostile=hostile, upkeep=drawn)
 
 
 def _overfilled(plan: Plan) -> Plan:
-    """Bounds that waiting transactions reach, and one who does not keep to them."""
+    """Add block limits that the pending transactions can reach, and a validator that exceeds
+    them.
+    """
     draw = Random(f"plan/overfilling/{plan.seed}")
     if plan.engine == "raft" or not plan.faults_max or draw.random() < 0.5:
         return plan
@@ -295,7 +335,9 @@ def _plan_of(seed: int, engine: Engine) -> Plan:
 
 
 def _drawn(draw: Random, seed: int, engine: Engine, members: int, hostile: dict[int, str]) -> Plan:
-    """The first stream: weather, constants, clients, and the faults that were there from the beginning."""
+    """Draw from the first random stream: network conditions, constants, clients and the basic
+    faults.
+    """
     parameters = Parameters(
         max_validity_ms=draw.choice((4_000, 20_000, 600_000)),
         window_ms=draw.choice((1_000, 2_000, 4_000)),
@@ -350,7 +392,9 @@ def _drawn(draw: Random, seed: int, engine: Engine, members: int, hostile: dict[
 
 
 def _later(plan: Plan) -> Plan:
-    """The second stream: each later fault in a third of the runs; now and then a member whose whole machine is set back."""
+    """Draw from the second random stream: each additional fault in a third of the runs, and
+    occasionally a machine rollback.
+    """
     draw = Random(f"plan/later/{plan.engine}/{plan.seed}")
     faults = tuple(fault for fault in LATER_FAULTS if draw.random() < 0.3)
     points = tuple(point for point in LATER_CRASH_POINTS if draw.random() < 0.4)
@@ -370,7 +414,9 @@ def _later(plan: Plan) -> Plan:
 
 
 def _hostile(draw: Random, seed: int, members: int) -> dict[int, str]:
-    """In two of five runs, up to f members are arbitrary; member 0 leads first, so it is often one of them."""
+    """Make up to f validators Byzantine in two runs out of five. Validator 0 is the first leader,
+    so it is often chosen.
+    """
     faults = faults_of(members)
     if not faults or draw.random() < 0.6:
         return {}
@@ -378,7 +424,7 @@ def _hostile(draw: Random, seed: int, members: int) -> dict[int, str]:
     if faults > 1 and draw.random() < 0.5:
         chosen.append((chosen[0] + draw.randrange(1, members)) % members)
     natures = {node: draw.choice(HOSTILE[:10]) for node in sorted(chosen)}
-    # What was added later leaves the other seeds as they were.
+    # Newer behaviours use a separate stream, so that other seeds are unaffected.
     later = Random(f"natures/{seed}")
     return {
         node: later.choice((*HOSTILE[10:], "wrong-link")) if later.random() < 0.25 else nature

@@ -1,6 +1,8 @@
-"""The level of the ledger is raised in the middle of chaos, while some members still run an older release.
+"""Simulates a protocol upgrade during the fault phase, while some validators still run an older
+release.
 
-They take a raise for garbage, halt at its block, and come back upgraded some time later. As many stay behind as a raise allows.
+Those validators treat the upgrade transaction as malformed, halt at its block, and later restart
+with the new release. Up to as many validators stay behind as an upgrade allows.
 """
 
 from functools import partial
@@ -24,7 +26,7 @@ GOOD_FOR_MS = 600_000
 
 
 class Raising:
-    """One raise, in one world."""
+    """Carries out one protocol upgrade in a simulated world."""
 
     def __init__(
         self, world: World, clients: Workload, purse: Purse, level: int = FIRST_RAISED
@@ -34,11 +36,11 @@ class Raising:
         members = range(world.plan.members)
         most = len(members) - ready_count_required(MemberSet.from_genesis(world.genesis))
         self.old = set(self.draw.sample(members, self.draw.randint(0, most)))
-        """Who runs an older release, of which there is none above the first raise."""
+        """The validators that run an older release. Only the first upgrade has any."""
         if level > FIRST_RAISED:
             self.old.clear()
         self.left_behind = 0
-        """How many halted at the raise."""
+        """The number of validators that halted at the upgrade."""
         self._raw, self._until_ms = b"", -1
 
     def begin(self) -> None:
@@ -48,7 +50,9 @@ class Raising:
 
     @property
     def missing(self) -> str:
-        """What is still wanted, as a sentence; empty when every honest node is at the new level."""
+        """Describe what is still missing, or return an empty string if every honest node is at the
+        new protocol level.
+        """
         low = [
             host.name
             for host in self.world.honest
@@ -57,12 +61,12 @@ class Raising:
         return f"the level is not raised at {low}" if low else ""
 
     def heal(self) -> None:
-        """Everybody runs today's release."""
+        """Move every node to the current release."""
         self.old.clear()
         self._until_ms = -1
 
     def _pursue(self) -> None:
-        """Sign the raise, hand it in at somebody who knows it, look again."""
+        """Sign the upgrade, submit it to a node that supports it, and check again later."""
         world = self.world
         able = [host for host in world.honest if isinstance(host.core, Replica) and host.core.votes and host.node not in self.old]  # fmt: skip
         if any(map(self._is_raised, able)):
@@ -75,12 +79,14 @@ class Raising:
 
     @property
     def _now_ms(self) -> int:
-        """The ledger's time, if clocks that were wrong have set it ahead."""
+        """The current time, or the ledger's time if incorrect clocks have moved it ahead."""
         chain = self.world.chain
         return max(self.clients.town.shown_ms(), chain.times.get(chain.height, 0))
 
     def _sign(self) -> None:
-        """The governor collects the word of everybody who knows the level, arbitrary members included."""
+        """Sign the upgrade as the governor, with readiness statements from all validators that
+        support the level, including Byzantine ones.
+        """
         world, clients = self.world, self.clients
         now_ms, meaning = self._now_ms, level_digest(LEVELS[self.level])
         said = ready_message(self.purse.chain, 0, self.level, meaning, now_ms + GOOD_FOR_MS)
@@ -97,11 +103,15 @@ class Raising:
         self._raw = self.purse.sign(draft, clients.account_of(draft.account).key)
 
     def _reads(self, host: Host, raw: bytes) -> bool:
-        """An older release knows six kinds; the kind is the second byte."""
+        """Return whether the host can decode the transaction. An older release supports six kinds,
+        and the kind is the second byte.
+        """
         return host.node not in self.old or raw[1] <= 6
 
     def _halts_rightly(self, host: Host) -> bool:
-        """Whoever was left behind is upgraded, and starts again."""
+        """Return whether the halted host ran an older release. If so, it is upgraded and
+        restarts.
+        """
         if host.node not in self.old:
             return False
         self.left_behind += 1

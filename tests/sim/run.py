@@ -1,5 +1,7 @@
-"""One seed from beginning to end: chaos with clients, then calm, in which everybody must come to one height and nothing that
-was admitted may stay open (I14).
+"""Runs one seed: a fault phase with client traffic, then a calm phase.
+
+In the calm phase, all nodes must reach the same height and every admitted transaction must be
+resolved (I14).
 """
 
 import traceback
@@ -51,18 +53,18 @@ from tests.sim.workload import Attempt, Workload
 from tests.sim.world import OBSERVER, Host, MakeReplica, World
 
 CALM_MS = 2_500
-"""So long nothing may change its view once the network has settled."""
+"""How long the network must run without a view change after it has recovered."""
 
 OPEN = "admitted transactions are open"
 
 RECEIPTS_SAMPLED = 6
 ABSENCES_ASKED = 12
-"""Of payments that were never ordered."""
+"""The number of never-ordered payments for which non-inclusion proofs are requested."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a seed came to. `violation` None: every invariant held."""
+    """The result of one seed. `violation` is None if every invariant held."""
 
     seed: int
     events: int
@@ -72,18 +74,18 @@ class Result:
     answers: dict[str, int]
     noted: dict[str, int]
     struck: dict[str, int]
-    """What the nemesis did."""
+    """How often the nemesis injected each fault."""
     virtual_ms: int
     epochs: int
-    """How often the members changed."""
+    """The number of validator set changes."""
     story: tuple[str, ...] = ()
     cause: str = ""
     scored: dict[str, int] = field(default_factory=dict)
-    """What happened with fraud scores, and how often."""
+    """How often each fraud scoring case occurred."""
 
 
 class Play:
-    """A world with clients and a nemesis in it."""
+    """One simulation run, with a world, clients and a nemesis."""
 
     def __init__(self, plan: Plan, make_replica: MakeReplica = Replica, told: bool = False) -> None:
         self.plan = plan
@@ -119,14 +121,16 @@ class Play:
                 self._far_future,
             )
 
-    # -- what clients see ----------------------------------------------------------------------------------------------
+    # -- what clients see --------------------------------------------------------------------------
 
     def _on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         self.clients.on_outcome(height, transaction, outcome)
         self.world.history.on_outcome(height, transaction, outcome, self.world.next_count())
 
     def _read(self) -> None:
-        """A client reads a balance at some honest node, about every 100 ms; a stream of its own, so that it moves nothing else."""
+        """Read a balance from an honest node, about every 100 ms. Reads use a separate random
+        stream so that they do not affect the run.
+        """
         world, draw = self.world, self.reads
         hosts = [host for host in world.honest if host.up and world.now_ms >= host.paused_until_ms]
         known = world.history.known
@@ -137,14 +141,14 @@ class Play:
         world.at(1 + draw.randrange(200), self._read)
 
     def _ask(self) -> None:
-        """A reader wants a quorum's word at some honest member."""
+        """Request a quorum read from an honest validator."""
         members = self._members_up()
         if members:
             self.world.read_at_quorum(self.asking.choice(members))
         self.world.at(1 + self.asking.randrange(2 * self.plan.quorum_read_every_ms), self._ask)
 
     def _hand_over(self) -> None:
-        """An operator takes the leader out of its work, in chaos only."""
+        """Ask the leader to transfer leadership. This happens only during the fault phase."""
         world = self.world
         leading = [host for host in self._members_up() if isinstance(host.core, Replica) and host.core.leads]  # fmt: skip
         if leading and not world.healed:
@@ -173,17 +177,17 @@ class Play:
         self.world.at(delay_ms, lambda: self.clients.try_(attempt))
 
     def _far_future(self) -> bytes:
-        """A good payment but for its deadline, ten years ahead."""
+        """Return a payment that is valid except that its deadline is ten years ahead."""
         raw = self.clients.pay()
         draft: Transaction = decode(raw)
         far = replace(draft, valid_until_ms=self.shown_ms() + 315_360_000_000, witnesses=())
         payer = self.clients.account_of(draft.account)
         return self.purse.sign(far, payer.key)
 
-    # -- the two phases ------------------------------------------------------------------------------------------------
+    # -- the two phases ----------------------------------------------------------------------------
 
     def chaos(self) -> None:
-        """Clients and faults, until the plan's end of chaos."""
+        """Run clients and inject faults until the end of the fault phase."""
         world, plan = self.world, self.plan
         if self.tending is not None:
             self.tending.begin()
@@ -206,7 +210,7 @@ class Play:
         world.run(plan.chaos_ms)
 
     def _again(self, every_ms: int, action: Callable[[], None]) -> None:
-        """At random moments, about every so many milliseconds, while there is chaos."""
+        """Run `action` at random intervals averaging `every_ms` during the fault phase."""
 
         def act() -> None:
             if self.world.now_ms < self.plan.chaos_ms:
@@ -216,7 +220,9 @@ class Play:
         self.world.at(self.draw.randrange(2 * every_ms), act)
 
     def calm(self) -> None:
-        """All faults stop. Within a bound all honest nodes stand at one height, and nothing admitted is open."""
+        """Stop all faults, and check that within a time limit all honest nodes reach one height and
+        all admitted transactions are resolved.
+        """
         world = self.world
         if self.raising is not None:
             self.raising.heal()
@@ -250,7 +256,7 @@ class Play:
         return 10_000 + views + 4 * parameters.idle_block_ms + self.plan.validity_ms[1]
 
     def _missing(self, goal: int) -> str:
-        """What is still wanted, as a sentence; empty when all is well."""
+        """Describe what has not recovered yet, or return an empty string if everything has."""
         world = self.world
         for host in world.honest:
             if host.core is None:
@@ -267,22 +273,27 @@ class Play:
         epochs = world.epochs
         arbitrary = len(self.plan.hostile.keys() & epochs.members.keys())
         if together + arbitrary < epochs.quorum(epochs.epoch):
-            # One that left a view alone may wait for the others: they need it no sooner than they leave, too.
+            # A validator that left a view alone may wait for the others, which do not need it until
+            # they leave too.
             return f"honest members are in views {sorted(views)}"
         left = self._open()
         return f"{len(left)} {OPEN}" if left else ""
 
     def _open(self) -> list[Transaction]:
-        """Return what was admitted, and is neither ordered nor past its deadline at every honest node."""
+        """Return the admitted transactions that are neither ordered nor expired at every honest
+        node.
+        """
         world = self.world
         times = [host.core.ledger.time_ms for host in world.honest if host.core is not None]
         return [decode(world.clients.raws[body]) for body in world.clients.unresolved(min(times))]
 
     def _overtaken_raises_end_ms(self) -> int:
-        """Return by when the open transactions must have expired if all are raises, else 0. Call it once the level is raised.
+        """Return the time by which the open transactions must expire if all are protocol upgrades,
+        or 0 otherwise.
 
-        No block may hold a second raise to that level, so it ends by its deadline alone. Where all clocks were ahead, the ledger's time
-        stands still until they have reached it again.
+        Call this after the upgrade. No block may contain a second upgrade to the same level, so
+        such a transaction can only expire. If all clocks were ahead, the ledger's time stops until
+        they catch up with it.
         """
         left = self._open()
         if not all(isinstance(each, RaiseLevel) for each in left):
@@ -290,7 +301,9 @@ class Play:
         return max(each.valid_until_ms for each in left) - EPOCH_MS + self.bound_ms
 
     def _one_height(self) -> None:
-        """An instant at which all honest nodes show the same height; their links are compared after every step."""
+        """Run until all honest nodes are at the same height. Their block hashes are compared after
+        every step.
+        """
         world = self.world
         for _ in range(2_000):
             heights = {core.ledger.height for core in self._voting()}
@@ -301,14 +314,16 @@ class Play:
         raise Violation("I14", "honest nodes never stand at one height")
 
     def _voting(self) -> list[Replica]:
-        """Honest members of their epoch. Who is none polls, and is level a moment later."""
+        """Return the honest validators of the current epoch. Non-voters poll, so they catch up
+        slightly later.
+        """
         cores = [host.core for host in self.world.honest]
         return [core for core in cores if isinstance(core, Replica) and core.votes]
 
-    # -- afterwards ----------------------------------------------------------------------------------------------------
+    # -- afterwards --------------------------------------------------------------------------------
 
     def afterwards(self) -> None:
-        """What the whole run must have been, once it is over."""
+        """Run the checks that apply to the completed run."""
         self.world.history.check()
         if isinstance(self.world.votes, Ballots | BallotsByEpoch):
             self.world.votes.nothing_lost(self.world.chain.links)
@@ -319,7 +334,7 @@ class Play:
             self.tending.afterwards()
 
     def durable(self) -> None:
-        """Every honest node could start from what its disk holds, and would find the state that was certified there."""
+        """Check that every honest node could restart from its disk and find the certified state."""
         for host in self.world.honest:
             try:
                 Ledger(self.world.genesis, SimStore(host.disk.store.snapshot()))
@@ -327,7 +342,9 @@ class Play:
                 raise Violation("I3", f"{host.name} could not start again: {error}") from error
 
     def receipts(self) -> None:
-        """Some receipts verify with nothing but the genesis document; a changed byte does not."""
+        """Check that sampled receipts verify with only the genesis document, and fail if a byte is
+        changed.
+        """
         world, model = self.world, self.world.chain.model
         places = sorted((*model.bodies.values(), *model.ended.values()))
         hosts = [host for host in world.honest if host.core is not None]
@@ -340,7 +357,9 @@ class Play:
                     self._receipt_verifies(self.draw.choice(hosts), height, index)
 
     def absences(self) -> None:
-        """What was handed in and never ordered is proven so, once its window is closed; what was ordered never is."""
+        """Check that submitted transactions that were never ordered have non-inclusion proofs once
+        their window closes, and that ordered ones never do.
+        """
         world = self.world
         raws = [raw for _, raw in sorted(world.clients.raws.items())]
         lost = [raw for raw in raws if body_id(raw) not in world.chain.model.bodies]
@@ -358,7 +377,9 @@ class Play:
                     )
 
     def _places_of(self, epoch: int, places: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Some outcomes of one epoch: the last one, which its closing block has, and two more."""
+        """Return the positions of three outcomes in an epoch, including the last one, which is in
+        its closing block.
+        """
         ends = self.world.epochs.closed_at
         first = ends[epoch - 1] + 1 if epoch else 0
         last = ends[epoch] if epoch < len(ends) else self.world.chain.height
@@ -381,16 +402,20 @@ class Play:
         hold(not forged.ok, "I11", "a receipt with another reason verifies")
 
     def _is_level(self, core: Replica | Follower, height: int) -> bool:
-        """All who vote and all observers stand at one height by now. Who votes no more polls, and has lost nothing by being late."""
+        """Return whether the node can be asked about `height`. Voters and observers always can,
+        but a former validator polls and may lag.
+        """
         polls = isinstance(core, Replica) and not core.votes
         return not polls or core.ledger.height >= height
 
     def _receipt_of(self, name: str, ledger: Ledger, reader: LedgerReader, height: int, index: int) -> Receipt:  # fmt: skip
-        """Where transactions are not kept so far down, whoever has his own gets the rest."""
+        """Return a receipt. If the node no longer stores the transaction, combine the client's copy
+        with the node's proofs.
+        """
         try:
             return reader.receipt(height, index)
         except Refused as refusal:
-            # The bytes of a payment that waited stand in the block that ordered it.
+            # A held payment's bytes are in the block that ordered it.
             began = self.world.chain.model.began_at(height, index)
             kept = (began or height) >= ledger.blocks.whole_from
             if kept or refusal.reason is not RejectReason.BELOW_SNAPSHOT:
@@ -409,7 +434,9 @@ def run_seed(
     plan: Plan | None = None,
     engine: Engine = "pbft",
 ) -> Result:
-    """Play one seed, or a plan of one's own. Never raises for what the played nodes do wrong: that is the result."""
+    """Run one seed or a custom plan. Misbehaviour of the simulated nodes is reported in the result
+    and never raised.
+    """
     plan = plan or plan_of(seed, engine)
     founded = scoring.founded if plan.seed >= SCORING_FROM else waiting.founded
     with waiting.at_level_3(founded) if plan.seed >= WAITING_FROM else nullcontext():
@@ -420,7 +447,8 @@ def _played(play: Play, seed: int) -> Result:
     violation: Violation | None = None
     cause = ""
     pace = nullcontext() if play.plan.upkeep is None else play.plan.upkeep.pace.kept()
-    # Nodes of odd seeds forget accounts at once, as one with millions of them does. Nobody may see a difference.
+    # Odd seeds evict cached accounts immediately, like a node with millions of accounts. The
+    # results must not change.
     memory = patch.multiple(accounts, BUSY_MAX=2, LATELY_MAX=2) if seed % 2 else nullcontext()
     try:
         with pace, memory:

@@ -1,8 +1,10 @@
-"""A service that gives fraud scores, and a governor who changes what follows from them: rule R28 among payments that wait.
+"""Simulates a fraud scoring service, and a governor who changes rule R28, in runs with held
+payments.
 
-The service speaks before a payment, with it, after it, twice or never; some statements have run out when the payment comes, and some are a
-stranger's. A node's wait for the service (`score_within`) is no part of its core: here a statement is simply late.
-Every draw comes from a stream of its own.
+The service attests before a payment, with it, after it, twice or never. Some attestations expire
+before the payment arrives, and some come from an unapproved account. A node's wait for the service
+(`score_within`) is outside its core, so here an attestation is simply late. All draws use a
+separate random stream.
 """
 
 from dataclasses import dataclass, field
@@ -47,12 +49,12 @@ from tests.sim.world import World
 
 HIGH_POINTS = 7_000
 SERVICE_BANK = ParticipantId(2)
-"""Its root account is the first service."""
+"""The bank whose root account is the initial scoring service."""
 SERVICE_KEY = role_key("score")
 
 
 def first_scores(genesis: Genesis) -> Scores:
-    """Return the model of a network that begins: its service and its rule."""
+    """Return the score model for a new network, with its initial service and rule."""
     service = account_id(Purse(genesis).chain, SERVICE_BANK, 0)
     return Scores(service, _rule(Random(f"scoring/{genesis.engine}/{genesis.name}")), waiting.PEOPLE_MINOR)  # fmt: skip
 
@@ -62,7 +64,9 @@ def _rule(draw: Random) -> ScoreRule:
 
 
 def founded(genesis: Genesis) -> BlockResult:
-    """Return the first state of `waiting.founded`, with an approved service and limits of rule R28."""
+    """Return the initial state of `waiting.founded`, with an approved scoring service and limits
+    for rule R28.
+    """
     first, scores = waiting.founded(genesis), first_scores(genesis)
     limits, number = limits_in(first.records[RULES_KEY]), present(scores.rule, "a rule").limit
     added = [replace(each, rule=R28, limit_minor=number) for each in limits if each.rule == 1]
@@ -73,20 +77,22 @@ def founded(genesis: Genesis) -> BlockResult:
 
 @dataclass(slots=True)
 class Scoring:
-    """Makes what `waiting.Waiting` makes, statements about its payments, and changes of the rule and the service."""
+    """Generates the transactions of `waiting.Waiting`, attestations for its payments, and changes
+    to the score rule and service.
+    """
 
     world: World
     waiting: waiting.Waiting
     scores: Scores
     draw: Random
     later: list[tuple[int, bytes]] = field(default_factory=list)
-    """Signed transactions, each with the time from which on it is sent."""
+    """Signed transactions to send later, each with its earliest send time."""
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         self.waiting.on_outcome(height, transaction, outcome)
 
     def make(self) -> bytes | None:
-        """Return a transaction, or None: then a client makes something else."""
+        """Return a transaction, or None to let the client generate a different kind."""
         if self.later and min(self.later)[0] <= self._now_ms:
             self.later.sort()
             return self.later.pop(0)[1]
@@ -95,7 +101,7 @@ class Scoring:
         raw = self.waiting.make()
         if raw is None or not isinstance(payment := decode(raw), Payment):
             return raw
-        if self.draw.random() < 0.5:  # so little that only its score can object
+        if self.draw.random() < 0.5:  # small enough that only the score rule can trigger
             payment = replace(payment, amount_minor=self.draw.randint(1, 99))
             clients = self.waiting.clients
             raw = clients.purse.sign(payment, clients.account_of(payment.account).key)
@@ -106,7 +112,7 @@ class Scoring:
         return self.waiting.clients.town.shown_ms()
 
     def _first_of(self, payment: Payment, raw: bytes) -> bytes:
-        """Return the payment or a statement about it; the other one is sent later."""
+        """Return either the payment or its attestation, and schedule the other for later."""
         draw, now_ms = self.draw, self._now_ms
         match draw.choice(("with", "before", "before", "run out", "after", "twice", "never")):
             case "with":
@@ -139,7 +145,9 @@ class Scoring:
         return clients.purse.sign(Attest(**clients.fields(who, **said, **changes)), who.key)  # type: ignore[arg-type]  # the fields are of mixed types
 
     def _change(self) -> bytes | None:
-        """Return a change of the rule or of the service, against what some node shows: it may be stale."""
+        """Return a change to the score rule or service, based on one node's possibly stale
+        state.
+        """
         clients, draw = self.waiting.clients, self.draw
         cores = [host.core for host in self.world.honest if host.core is not None]
         if not cores:

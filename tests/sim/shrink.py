@@ -1,7 +1,9 @@
-"""Smaller plans that still break the same invariant: fewer faults, fewer members, shorter chaos, nobody hostile.
+"""Shrinks a failing plan to a smaller one that violates the same invariant, with fewer faults,
+fewer validators, a shorter fault phase or no Byzantine validators.
 
-A seed stays a seed: a smaller plan is the seed's plan with some changes, each a short text that `./scripts/replay` takes, so that
-the smallest one can be played again by everybody. Greedy: a change is kept if the same invariant still breaks.
+A smaller plan is the seed's plan plus a list of changes. Each change is a short string that
+`./scripts/replay` accepts, so the result is reproducible. The search is greedy: it keeps a change
+if the same invariant still fails.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,12 +15,16 @@ from tests.sim.run import run_seed
 CALM_WEATHER = ("loss", "duplication", "reorder")
 
 TRIALS_MAX = 40
-"""Runs that one shrinking may take: at most a few minutes."""
+"""The maximum number of runs per shrink, which limits it to a few minutes."""
 
 
 def smaller(plan: Plan, change: str) -> Plan:
-    """The plan with one change: `members=4`, `chaos=1000` (ms), `without=FAULT`, `no-hostile`, `no-observer`, `no-loss`,
-    `no-duplication`, `no-reorder`, `no-bad` (every submission right), `changes=1` (only the first change of members), `no-upkeep`. `ValueError` for another text."""
+    """Return the plan with one change applied, or raise `ValueError` if the change is unknown.
+
+    The changes are `members=4`, `chaos=1000` (ms), `without=FAULT`, `no-hostile`, `no-observer`,
+    `no-loss`, `no-duplication`, `no-reorder`, `no-bad` (only valid submissions), `changes=1` (only
+    the first validator set change) and `no-upkeep`.
+    """
     name, _, value = change.partition("=")
     match name:
         case "members":
@@ -53,14 +59,16 @@ def changed(plan: Plan, changes: tuple[str, ...]) -> Plan:
 
 
 def _with_members(plan: Plan, members: int) -> Plan:
-    """Whoever was hostile and is left stays so, but no more of them than the network bears."""
+    """Return the plan with fewer validators, keeping as many of the remaining Byzantine ones as the
+    network tolerates.
+    """
     fewer = replace(plan, members=members)
     left = [node for node in sorted(plan.hostile) if node < members]
     return replace(fewer, hostile={node: plan.hostile[node] for node in left[: fewer.faults_max]})
 
 
 def _offers(plan: Plan) -> Iterator[str]:
-    """Changes worth a try, the greatest first."""
+    """Yield the candidate changes, largest first."""
     if plan.hostile:
         yield "no-hostile"
     if plan.upkeep is not None:
@@ -83,7 +91,7 @@ def _offers(plan: Plan) -> Iterator[str]:
 
 
 def _breaks(plan: Plan) -> str | None:
-    """The invariant that a plan breaks, if any."""
+    """Return the invariant that the plan violates, or None."""
     violation = run_seed(plan.seed, plan=plan).violation
     return None if violation is None else violation.invariant
 
@@ -91,7 +99,9 @@ def _breaks(plan: Plan) -> str | None:
 def shrink(
     plan: Plan, invariant: str, breaks: Callable[[Plan], str | None] = _breaks
 ) -> tuple[str, ...]:
-    """Changes after which the plan still breaks `invariant`; none of those that were tried and left out may be added alone."""
+    """Return changes under which the plan still violates `invariant`. Adding any single rejected
+    change would lose the violation.
+    """
     kept: list[str] = []
     trials = 0
     progress = True
@@ -110,6 +120,6 @@ def shrink(
 
 
 def replay_command(plan: Plan, changes: tuple[str, ...] = ()) -> str:
-    """What plays it again."""
+    """Return the command that replays the plan with these changes."""
     engine = "" if plan.engine == "pbft" else f" --engine {plan.engine}"
     return f"./scripts/replay {plan.seed}{engine}" + "".join(f" --with {each}" for each in changes)

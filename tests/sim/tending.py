@@ -1,7 +1,8 @@
-"""Ledgers are looked after in the middle of chaos: what an operator would do, and whatever goes wrong meanwhile.
+"""Performs ledger maintenance during the fault phase, as an operator would, and injects faults into
+it.
 
-Whoever has no ledger and has signed nothing joins from the members' snapshot before its node starts, as `node run --join` does. A
-process that lost power or came to no end is simply run again.
+A node that has no ledger and has signed nothing joins from the validators' snapshot before it
+starts, like `node run --join`. A command that loses power or does not finish is run again.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,23 +40,25 @@ from tests.sim.world import World
 
 
 class Tending:
-    """The plan's upkeep, in one world."""
+    """Carries out the plan's ledger maintenance in one simulated world."""
 
     def __init__(self, world: World, nemesis: Nemesis, upkeep: Upkeep) -> None:
         self.world, self.nemesis, self.upkeep = world, nemesis, upkeep
         self.draw = Random(f"upkeep/{world.plan.engine}/{world.plan.seed}")
         self._first = {member.id for member in world.genesis.members}
-        """Who was there from the beginning, when there was nothing to join."""
+        """The genesis validators, which never need to join."""
         self._archives: dict[str, Archive] = {}
-        """Host → what it has let go, on a real disk that does not fail."""
+        """Each host's archive of pruned data, stored on a real disk without faults."""
         self._wants_back: dict[str, None] = {}
-        """Hosts that get back what is in their archive before they start."""
+        """The hosts that restore their archive before they start."""
         self._rotten: dict[str, tuple[str, int]] = {}
-        """Host whose disk is damaged → how, and how many earlier ledgers lay beside it then."""
+        """Maps each host with a corrupt disk to the kind of damage and the number of replaced
+        ledgers that it had then.
+        """
         self._forgotten: dict[str, Copy] = {}
-        """What the disk of a member held before its ledger was lost."""
+        """The contents of each validator's disk before its ledger was lost."""
         self._looked_after: dict[str, bool] = {}
-        """Hosts whose node starts next."""
+        """The hosts whose maintenance is done, so that their node starts next."""
         world.errand_due, world.errand_over = self._due, self._over
         world.may_be_lost = self._may_be_missed
 
@@ -81,7 +84,9 @@ class Tending:
             self.world.wipe(observer, self.draw.choice((1, 100, 800)))
 
     def _forget(self) -> None:
-        """A member that has signed loses its ledger and not its guard. It may not join under its id: the votes are forgotten."""
+        """Delete the ledger, but not the guard, of a validator that has signed. It must not rejoin
+        under its id, because it has forgotten its votes.
+        """
         signed = [host for host in self.world.honest if isinstance(host.core, Replica) and host.disk.guard.read()]  # fmt: skip
         if signed and not self.world.healed:
             host = self.draw.choice(signed)
@@ -91,11 +96,13 @@ class Tending:
             self.world.start(host)
 
     def _rot(self) -> None:
-        """A row of one disk is lost, changed, or stands where another belongs. One disk at a time: others have it."""
+        """Delete, modify or misplace a row on one disk. Only one disk is corrupt at a time, so
+        other nodes still have the row.
+        """
         up = [
             host for host in self.world.honest if host.core is not None and host.core.ledger.height
         ]
-        alone = self.world.plan.members == 1  # nobody else could give its blocks
+        alone = self.world.plan.members == 1  # no peer could supply its blocks
         if self.world.healed or self._rotten or self.world.plan.changes or alone or not up:
             return
         self._damage(self.draw.choice(up), self.draw)
@@ -109,7 +116,9 @@ class Tending:
         self.world.start(host)
 
     def _rot_together(self) -> None:
-        """The same rows of several disks, or others on each, and others may be under repair already."""
+        """Corrupt the same or different rows on several disks, even while other disks are being
+        repaired.
+        """
         sound = [host for host in self.world.honest if host.core is not None and host.core.ledger.height and host.name not in self._rotten]  # fmt: skip
         if self.world.healed or not sound:
             return
@@ -122,18 +131,22 @@ class Tending:
         self._count(f"{len(struck)} disks at once")
 
     def _mendable(self, struck: Sequence[Host], gone: Host | None = None) -> bool:
-        """Whether somebody else could give these, and all that are damaged already, every block that they had."""
+        """Return whether another node could supply every block to these hosts and to the already
+        damaged ones.
+        """
         named = {host.name for host in struck} | self._rotten.keys()
         damaged = [host for host in self.world.hosts if host.name in named]
         sound = [host for host in self.world.honest if host.name not in named and host is not gone]
         return bool(keepers(sound, max(map(height_of, damaged), default=0)))
 
     def _may_be_missed(self, host: Host) -> bool:
-        """Whether nobody's repair rests on this one alone."""
+        """Return whether all pending repairs can complete without this host."""
         return not self._rotten or self._mendable((), host)
 
     def _prune(self) -> None:
-        """One piece, as a running node does it (`node.maintenance.prune.online_pruner`). The others keep theirs, for whoever is behind."""
+        """Prune one block range online, like `node.maintenance.prune.online_pruner`. The other
+        nodes keep their blocks for lagging peers.
+        """
         host = self.draw.choice((self.world.hosts[0], *self.world.by_node[OBSERVER]))
         late_ms = self._let_go(host) if self._may_prune(host) else 0
         wait_ms = 1 + self.draw.randrange(2 * self.upkeep.prunes_every_ms)
@@ -145,12 +158,14 @@ class Tending:
         return runs and not has_last_copy
 
     def _let_go(self, host: Host) -> int:
-        """How long it will take."""
+        """Start pruning one block range on the host, and return how long it will take in
+        milliseconds.
+        """
         store, genesis = host.disk.store, self.world.genesis
         for pairs in next_windows(store, genesis):
             self.world.step(host, Forget(pairs, 0))
         if host.core is None:
-            return 0  # it has lost its power meanwhile
+            return 0  # the host lost power in the meantime
         piece = next_prunable_range(
             store, genesis, may_be_retaken=host.core.ledger.state.ids.may_be_retaken
         )
@@ -159,7 +174,7 @@ class Tending:
         if piece.rows:
             self._archive_of(host).keep(piece.first, piece.last, piece.rows)
         self._count("pruned")
-        # Some of its steps, before the next piece is looked for: a power cut leaves the others.
+        # Run only some of the steps before looking for the next range, as after a power failure.
         steps, process = piece.steps[: 1 + self.draw.randrange(len(piece.steps))], host.core
 
         def leave() -> None:
@@ -182,7 +197,7 @@ class Tending:
         return self._archives[host.name]
 
     def _put_back(self) -> None:
-        """Somebody wants to have the old transactions of a ledger again, and stops its node for that."""
+        """Stop a pruned node so that it restores its old transactions from its archive."""
         pruned = [
             host
             for host in self.world.honest
@@ -194,10 +209,10 @@ class Tending:
             self._wants_back[host.name] = None
             self.world.start(host)
 
-    # -- before a node starts ------------------------------------------------------------------------------------------
+    # -- before a node starts ----------------------------------------------------------------------
 
     def _due(self, host: Host) -> Errand | None:
-        """What has to run before this host's node does."""
+        """Return the maintenance command that must run before this host's node starts, or None."""
         if self._looked_after.pop(host.name, False) or not host.honest:
             return None
         folder = SimFolder(host.name, host.disk)
@@ -221,7 +236,9 @@ class Tending:
         return Errand("join", join, host.clock.read(self.world.now_ms))
 
     def _repair(self, host: Host, folder: SimFolder) -> Errand:
-        """What an operator does whose disk cannot be trusted: `ledger repair`, until it has ended."""
+        """Return a run of `ledger repair` for a host with a corrupt disk. It is repeated until it
+        completes.
+        """
         if not self.world.healed:
             host.disk.changes_left = self.draw.choice(DIES_AFTER)
         host.down_for_ms = self.draw.choice((1, 50, 400))
@@ -235,7 +252,7 @@ class Tending:
         return Errand("repair", repair, host.clock.read(self.world.now_ms))
 
     def _unpack(self, host: Host, folder: SimFolder) -> Errand:
-        """`ledger prune --put-back`."""
+        """Return a run of `ledger prune --put-back`."""
         if not self.world.healed:
             host.disk.changes_left = self.draw.choice(DIES_AFTER)
         host.down_for_ms = self.draw.choice((1, 50, 400))
@@ -248,7 +265,9 @@ class Tending:
         return Errand("put back", unpack, host.clock.read(self.world.now_ms))
 
     def _over(self, host: Host, errand: Errand) -> None:
-        """The process has ended: well, and the node starts, or not, and it is run again."""
+        """Handle the end of a maintenance command: start the node on success, or run the command
+        again.
+        """
         error = errand.task.exception()
         if host.name in self._forgotten:
             refused = isinstance(error, OperationalError) and "spare id" in str(error)
@@ -272,7 +291,8 @@ class Tending:
         self._looked_after[host.name] = True
         if isinstance(done, Repaired):
             how, replaced = self._rotten.pop(host.name)
-            # The power may have failed between an exchange and the word of it: then the next call had nothing left to do.
+            # If the power failed after the ledger was swapped but before that was reported, the
+            # next run had nothing to do.
             noticed = done.rebuilt or _replaced(host) > replaced
             hold(noticed, "I13", f"{host.name} has {how}, and nobody noticed")
             self._count("repaired")
@@ -283,9 +303,7 @@ class Tending:
         else:
             self._count("joined" if done else "nothing to join")
         store = host.disk.store
-        if (
-            store.snapshot()
-        ):  # an exchange that an earlier process had begun says nothing of what it put there
+        if store.snapshot():  # a swap begun by an earlier process does not report what it installed
             hold(
                 store.get(schema.FINAL) is not None,
                 "I13",
@@ -294,10 +312,10 @@ class Tending:
             self.world.chain.installed(host.name, Ledger(self.world.genesis, store))
             host.durable = final_of(store.get(schema.FINAL))
 
-    # -- afterwards ----------------------------------------------------------------------------------------------------
+    # -- afterwards --------------------------------------------------------------------------------
 
     def afterwards(self) -> None:
-        """Nothing that was let go is lost: an archive makes its ledger whole again."""
+        """Check that pruning lost nothing: each archive restores its ledger completely."""
         for name, archive in self._archives.items():
             host = self.world.host(name)
             if host.honest:
@@ -313,7 +331,9 @@ class Tending:
                 self._is_whole(host, store)
 
     def _is_whole(self, host: Host, store: SimStore) -> None:
-        """From the first block on; of the observer, which may have joined anew since, from where its ledger and its archive meet."""
+        """Check that the ledger is complete from block 1. The observer may have rejoined, so its
+        check starts where its ledger and archive meet.
+        """
         first = whole_from(store)
         hold(first == 1 or host.node == OBSERVER, "I3", f"{host.name} has blocks from {first} on, and no others in its archive")  # fmt: skip
         ledger = Ledger(self.world.genesis, store)
@@ -327,5 +347,5 @@ class Tending:
 
 
 def _replaced(host: Host) -> int:
-    """How many ledgers were there before this one, and lie beside it."""
+    """Return the number of replaced ledgers in the host's data directory."""
     return len({name.split("/")[0] for name in host.disk.beside if name.startswith("old-")})

@@ -1,4 +1,4 @@
-"""Readers that ask for a quorum's word, and operators that hand leadership over, in the middle of chaos (I9)."""
+"""Tests for quorum reads and leadership transfers under faults (I9)."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def test_a_confirmed_read_behind_what_a_client_knew_is_found() -> None:
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_seeds_from_before_ask_for_nothing(engine: Engine) -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     before = [plan_of(seed, engine) for seed in (1, 2_001, 10_000, 20_003, ASKING_FROM - 1)]
     assert not any(plan.quorum_read_every_ms or plan.hand_over_every_ms for plan in before)
     after = [plan_of(seed, engine) for seed in range(ASKING_FROM, ASKING_FROM + 10)]

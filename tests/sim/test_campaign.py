@@ -1,4 +1,6 @@
-"""A failing plan is made smaller and can be played again; a campaign counts every seed once and forgets the rest."""
+"""Tests that a failing plan can be shrunk and replayed, and that a campaign counts each seed once
+and keeps only its summary.
+"""
 
 import json
 import sys

@@ -1,5 +1,7 @@
-"""A member that leads and never orders one bank's payments (P28): the others leave it, and whatever was admitted settles. And
-over whole histories with faults, nobody leaves a leader that is honest.
+"""Tests that a leader that censors one bank's payments is replaced, and that all admitted payments
+settle (P28).
+
+Also tests that an honest leader is never replaced for censorship in complete runs with faults.
 """
 
 from dataclasses import dataclass, replace
@@ -16,12 +18,12 @@ from tests.sim.plan import Plan, plan_of
 from tests.sim.run import run_seed
 
 CENSORED = 1
-"""The bank whose payments member 0 does not see."""
+"""The bank whose payments validator 0 censors."""
 
 
 @dataclass
 class CensoringPool:
-    """Hides one bank's transactions from whoever makes blocks."""
+    """A mempool that hides one bank's transactions from the block builder."""
 
     pool: Mempool
 
@@ -39,7 +41,9 @@ def censor_0(*parts: Any) -> Replica:
 
 
 def censored_plan(seed: int) -> Plan:
-    """No other faults; views and payments live long enough for a leader to be found unfair."""
+    """Return a plan with no other faults, in which views and payments last long enough for
+    censorship to be detected.
+    """
     plan = plan_of(seed)
     members = max(plan.members, 4)
     whole = plan if plan.members == members else plan_of(1)

@@ -1,6 +1,8 @@
-"""Members change in the middle of chaos, as the swarm draws it: what is drawn, and that the checkers would see what must not be.
+"""Tests that the simulator generates validator set changes under faults, and that its checkers
+detect violations.
 
-The seeds themselves stand in `test_seeds`; `test_members` and `test_raft_members` play one change each, with a play of their own.
+`test_seeds` runs the seeds themselves. `test_members` and `test_raft_members` each run one change
+in a custom scenario.
 """
 
 from dataclasses import replace
@@ -29,7 +31,9 @@ ENGINES = ["pbft", "raft"]
 
 
 def plan_with(engine: Engine, kind: str, **changes: object) -> Plan:
-    """A plan in fair weather, with room in its blocks, that has one change of this kind, early, with these fields."""
+    """Return a plan with a healthy network, spare block capacity, and one early change of this kind
+    with these fields.
+    """
     for seed in range(CHANGING_FROM, CHANGING_FROM + 500):
         plan = plan_of(seed, engine)
         if plan.changes and plan.changes[0].kind == kind and not plan.observer:
@@ -58,11 +62,13 @@ def played(plan: Plan) -> Play:
 
 @pytest.fixture(scope="module", params=ENGINES)
 def swapped(request: pytest.FixtureRequest) -> Play:
-    """A network that has put its leader out, for one who lost its disk at the boundary."""
+    """Return a run in which the leader was replaced by a validator that lost its disk at the epoch
+    boundary.
+    """
     return played(plan_with(request.param, "swap", leaver="leader", newcomer="wiped"))
 
 
-# -- what is drawn -----------------------------------------------------------------------------------------------------
+# -- generated plans -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -82,12 +88,12 @@ def test_three_of_four_new_seeds_change_members_in_every_way(engine: Engine) -> 
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_old_seeds_change_no_members(engine: Engine) -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     for seed in (*range(1, 200), LATER_FROM, 40_000, 100_276, 1_000_000, CHANGING_FROM - 1):
         assert not plan_of(seed, engine).changes
 
 
-# -- what is played ----------------------------------------------------------------------------------------------------
+# -- runs ------------------------------------------------------------------------------------------
 
 
 def test_the_leader_is_put_out_and_who_takes_its_place_has_lost_its_disk(swapped: Play) -> None:
@@ -122,11 +128,13 @@ def test_a_hostile_member_that_was_put_out_votes_in_vain() -> None:
     assert 1 not in play.world.epochs.ids(1)
 
 
-# -- what the checkers would see ---------------------------------------------------------------------------------------
+# -- checkers detect violations --------------------------------------------------------------------
 
 
 def opened(play: Play) -> tuple[int, BlockRecord]:
-    """The first block of epoch 1, from some member's ledger, and the checker as it was before that block."""
+    """Return the height and record of the first block of epoch 1 that has its own quorum
+    certificate, from a validator's ledger.
+    """
     (closing,) = play.world.epochs.closed_at
     core = play._voting()[0]
     for height in range(closing + 1, play.world.chain.height):

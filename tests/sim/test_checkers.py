@@ -1,5 +1,5 @@
-"""The simulator's own tools are tested: what a torn file is after a crash, which disk a node must refuse, and that the checker
-of Raft's promises sees each promise that must not leave.
+"""Tests for the simulator's own components: torn files, rolled-back disks that a node must refuse,
+and the checker of Raft messages.
 """
 
 from dataclasses import replace
@@ -35,7 +35,7 @@ EPOCH, TERM, HEIGHT = Epoch(0), View(3), Height(5)
 LINK, PARENT = Link(b"\x05" * 32), Link(b"\x04" * 32)
 
 
-# -- disks -------------------------------------------------------------------------------------------------------------
+# -- disks -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("earlier", [0, 1, 2, 3])
@@ -79,7 +79,9 @@ def test_of_a_torn_write_a_prefix_of_whole_batches_is_left_and_nothing_is_releas
 
 
 def test_a_node_that_overlooks_its_guard_is_found_when_its_database_is_set_back() -> None:
-    """The world offers every node an older database; a replica that compares it with nothing would vote a second time."""
+    """The simulator restarts every node with an older database. A replica that ignored its guard
+    would vote twice.
+    """
     plan = replace(
         plan_of(1), faults=("rolled-back-disk",), fault_every_ms=200, hostile={}, members=4
     )
@@ -106,7 +108,7 @@ def test_a_disk_that_fails_or_is_full_halts_its_node_and_a_restart_loses_nothing
     play.afterwards()
 
 
-# -- clocks ------------------------------------------------------------------------------------------------------------
+# -- clocks ----------------------------------------------------------------------------------------
 
 
 def test_a_clock_that_is_set_back_stands_still_for_its_node_and_wakes_it_in_time() -> None:
@@ -119,7 +121,7 @@ def test_a_clock_that_is_set_back_stands_still_for_its_node_and_wakes_it_in_time
     assert clock.read(1_100 + wait_ms) == before + 10
 
 
-# -- Raft's promises ---------------------------------------------------------------------------------------------------
+# -- Raft messages ---------------------------------------------------------------------------------
 
 
 def frame(message: Message) -> bytes:
@@ -144,7 +146,7 @@ def appended() -> bytes:
 
 
 def with_leader() -> Ballots:
-    """Member 0 of three has won term 3."""
+    """Return a checker in which validator 0 of three has won term 3."""
     ballots = Ballots(3, 2)
     ask = RequestVote(EPOCH, TERM, False, View(0), Height(0), Height(0), False)
     ballots.leaves(0, None, frame(ask), voter(0), {})
@@ -154,7 +156,7 @@ def with_leader() -> Ballots:
 
 def test_a_second_vote_in_a_term_is_seen_whatever_the_guard_says() -> None:
     ballots = with_leader()
-    ballots.leaves(1, 0, gave(), voter(0), {})  # said again
+    ballots.leaves(1, 0, gave(), voter(0), {})  # a retransmission
     with pytest.raises(Violation, match=r"I5.*second vote"):
         ballots.leaves(1, 2, gave(), voter(2), {})
 
@@ -202,10 +204,10 @@ def test_a_countersigned_block_that_another_replaces_is_lost() -> None:
         ballots.nothing_lost({HEIGHT: PARENT})
 
 
-# -- disks -------------------------------------------------------------------------------------------------------------
+# -- disks -----------------------------------------------------------------------------------------
 
 
 def test_of_a_write_with_holes_only_what_stands_before_the_first_is_read() -> None:
     kept = {whole_despite_holes([3_000] * 4, Random(number)) for number in range(50)}
-    assert kept == {0, 1, 2, 4}  # by the first hole among three pages of 4,096 bytes
+    assert kept == {0, 1, 2, 4}  # depends on the first hole among three pages of 4,096 bytes
     assert whole_despite_holes([1], Random(0)) in (0, 1)

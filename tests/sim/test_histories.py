@@ -1,5 +1,5 @@
-"""The checker of histories is itself checked: on every published history with its verdict, on short ones by hand, and on what
-a simulated network's clients lived through, as it was and with one answer changed.
+"""Tests for the history checker, using published histories with known results, short examples, and
+simulated client histories with and without an altered response.
 """
 
 import json
@@ -24,14 +24,16 @@ from tests.sim.histories import (
 from tests.sim.plan import Engine, plan_of
 from tests.sim.run import Play
 
-# -- the published histories -------------------------------------------------------------------------------------------
+# -- the published histories -----------------------------------------------------------------------
 
 _JEPSEN = re.compile(r"^INFO\s+jepsen\.util - (\d+)\s+:(\w+)\s+:(\w+)\s+(.*)$")
 _KV = re.compile(r':process (\d+), :type :(\w+), :f :(\w+), :key "([^"]*)", :value (?:"([^"]*)"|nil)')  # fmt: skip
 
 
 def jepsen(lines: list[str]) -> list[Operation]:
-    """A register of etcd. A failed comparison is an answer; a write that timed out may have happened at any later time."""
+    """Parse a Jepsen log of an etcd register. A failed comparison is a response, and a write that
+    timed out may take effect at any later time.
+    """
     begun: dict[str, tuple[int, tuple[Any, ...]]] = {}
     done: list[Operation] = []
     for moment, line in enumerate(lines):
@@ -60,7 +62,7 @@ def jepsen(lines: list[str]) -> list[Operation]:
 
 
 def by_key(lines: list[str]) -> list[list[Operation]]:
-    """A store's operations, apart for each key."""
+    """Parse a key-value store's log into one history per key."""
     begun: dict[str, tuple[int, str, tuple[Any, ...]]] = {}
     keys: dict[str, list[Operation]] = {}
     for moment, line in enumerate(lines):
@@ -99,7 +101,7 @@ def test_every_published_verdict_is_ours_too(shared_vectors: Path) -> None:
             assert found == fact["linearizable"], name
 
 
-# -- by hand -----------------------------------------------------------------------------------------------------------
+# -- short examples --------------------------------------------------------------------------------
 
 
 def test_a_read_that_misses_a_write_which_had_ended_is_found() -> None:
@@ -127,11 +129,11 @@ def test_two_payments_cannot_both_spend_the_same_money() -> None:
     assert not strictly_serialisable([first, refused], ((("a", "USD"), 12),), bank)
 
 
-# -- a simulated network's clients -------------------------------------------------------------------------------------
+# -- a simulated network's clients -----------------------------------------------------------------
 
 
 def lived(seed: int, engine: Engine) -> Play:
-    """A short run with few clients, so that a search that does not know the ledger's order ends soon."""
+    """Return a short run with few clients, so that the search over all orders finishes quickly."""
     plan = plan_of(seed, engine)
     play = Play(replace(plan, chaos_ms=3_000, submissions_every_ms=60, bodies_per_submission=1))
     play.chaos()

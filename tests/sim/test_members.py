@@ -1,7 +1,8 @@
-"""The member set changes in the middle of chaos: a spare takes a member's place, hostile or honest, under every fault there is.
+"""Tests that a spare replaces an honest or Byzantine validator under every kind of fault.
 
-Everything that the other seeds hold, these hold too: one history, receipts that verify (through the change of members), guards
-that remember. Besides: nobody signs in an epoch that does not name him, and statements are compared within their epoch.
+All the usual invariants apply: one history, receipts that verify across the change, and durable
+double-sign guards. In addition, no validator may sign in an epoch that excludes it, and statements
+are compared within their epoch.
 """
 
 from collections.abc import Callable
@@ -30,11 +31,15 @@ from tests.sim.workload import genesis_of as usual_genesis
 from tests.sim.world import World
 
 SEEDS = (20_003, 20_005, 20_008, 20_014, 20_022, 20_024)
-"""Nobody hostile; a liar, twins, a selective member that is itself put out, a stuffer, a machine that is set back."""
+"""Seeds with no Byzantine validator, a liar, twins, a selective sender that is itself removed, a
+flooder, and a rolled-back machine.
+"""
 
 
 def plan_for(seed: int) -> Plan:
-    """A seed's plan with at least four members, and time enough for a change and what follows."""
+    """Return the seed's plan with at least four validators and enough time for a change and its
+    aftermath.
+    """
     plan = plan_of(seed)
     if plan.members < 4:
         clocks = dict.fromkeys(range(4), 0)
@@ -47,7 +52,7 @@ def replaced_in(plan: Plan) -> int:
 
 
 class SpareWorld(World):
-    """A world with one node more, the spare of `replaced_in(plan)`."""
+    """A world with one extra node, the spare for `replaced_in(plan)`."""
 
     def __init__(self, plan: Plan, make_replica: kernel.MakeReplica = Replica) -> None:
         spare = SpareEntry(NodeId(plan.members), ParticipantId(replaced_in(plan) % BANKS))
@@ -69,7 +74,9 @@ class SpareWorld(World):
 
 
 class MemberPlay(run.Play):
-    """The bank of one member activates its spare id, again and again until it has settled."""
+    """A run in which one validator's bank activates its spare id, retrying until the transaction
+    settles.
+    """
 
     world_of: Callable[..., World] = SpareWorld
 
@@ -80,7 +87,9 @@ class MemberPlay(run.Play):
         self.moments = Random(f"activation/{plan.seed}")
 
     def submit(self, bodies: tuple[bytes, ...], wait: Wait, attempt: Attempt) -> None:
-        """At whoever keeps his vote: what only a node that is put out has received, its clients must hand in again."""
+        """Submit to a validator that stays in the set. Clients must resubmit anything that only a
+        removed node received.
+        """
         out = (OBSERVER, self.replaced, self.plan.members)
         hosts = [host for host in self.world.hosts if host.node not in out and host.up]
         if hosts:

@@ -1,14 +1,17 @@
-"""A member that leads and makes blocks above the bounds of genesis: nobody votes for them, and the next leader goes on.
+"""Tests that validators refuse to vote for blocks above the genesis limits, and that the next
+leader takes over.
 
-Its blocks are good but for their size, and it executes them itself; so only whoever counts can refuse them. Every block that becomes
-final in any seed is counted by `checkers.chain`.
+The faulty leader executes its blocks itself, and they are valid except for their size, so only a
+size check can reject them. `checkers.chain` checks the size of every final block in every seed.
 """
 
 from tests.sim.plan import OVERFILLER, OVERFILLING_FROM, UPKEEP_FROM, plan_of
 from tests.sim.run import run_seed
 
 LEADS = OVERFILLING_FROM + 4
-"""Member 1 makes blocks of up to 32 transactions where 8 are allowed, and of four times the work."""
+"""A seed in which validator 1 proposes up to 32 transactions where 8 are allowed, and four times
+the allowed execution cost.
+"""
 
 
 def test_blocks_above_the_bounds_are_refused_by_name_and_their_leader_is_replaced() -> None:
@@ -28,7 +31,7 @@ def test_blocks_above_the_bounds_are_refused_by_name_and_their_leader_is_replace
 
 
 def test_half_of_the_new_seeds_have_one_and_no_old_seed_has() -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     new = [plan_of(seed) for seed in range(OVERFILLING_FROM, OVERFILLING_FROM + 40)]
     assert 10 < sum(OVERFILLER in plan.hostile.values() for plan in new) < 30
     assert all(len(plan.hostile) <= plan.faults_max for plan in new)

@@ -1,6 +1,8 @@
-"""A Raft network changes a member in the middle of chaos: crashes, torn writes, partitions and rolled-back disks around one boundary.
+"""Tests a Raft validator replacement with crashes, torn writes, partitions and disk rollbacks
+around the epoch boundary.
 
-The seeds' checks hold in each epoch by itself; nobody votes, acknowledges or signs in an epoch that does not name him.
+The usual invariants hold within each epoch. No validator may vote, acknowledge or sign in an epoch
+that excludes it.
 """
 
 from dataclasses import replace
@@ -34,7 +36,9 @@ class RaftWorld(SpareWorld):
     def __init__(self, plan: Plan, make_replica: kernel.MakeReplica = Replica) -> None:
         super().__init__(plan, make_replica)
         self.kills_closer = False
-        """Whoever first sends a closing block dies a moment later; what it has sent arrives."""
+        """Whether the first sender of a closing block crashes just afterwards. Its messages still
+        arrive.
+        """
 
     def _send(self, host: Host, to: NodeId | None, frame: bytes) -> None:
         super()._send(host, to, frame)
@@ -54,7 +58,9 @@ class RaftPlay(MemberPlay):
 
 
 def plan_for(seed: int) -> Plan:
-    """A seed's plan with at least three members, and time enough for a change and what follows."""
+    """Return the seed's plan with at least three validators and enough time for a change and its
+    aftermath.
+    """
     plan = plan_of(seed, "raft")
     if plan.members < 3:
         clocks = dict.fromkeys(range(3), 0)

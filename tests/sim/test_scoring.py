@@ -1,4 +1,6 @@
-"""Fraud scores in the middle of chaos (I10): statements are read, run out and are dropped, and the model finds it if they are not."""
+"""Tests that fraud score attestations are used, expire and are removed under faults, and that the
+model detects violations (I10).
+"""
 
 from collections import Counter
 
@@ -25,7 +27,7 @@ CASES = {
     "another service",
 }
 RICH = 10
-"""Under Raft this seed of the range has every case."""
+"""The offset of a Raft seed in the scoring range that covers every case."""
 
 
 @pytest.mark.parametrize(
@@ -45,7 +47,7 @@ def test_every_case_happens_and_every_invariant_holds(
 
 
 def for_ever(working: WorkingSet, _: Subject, payment: bytes) -> AttestedRecord | None:
-    """A planted bug: a statement counts until it is dropped."""
+    """A planted bug that treats an expired attestation as valid until it is removed."""
     service = holder_of(working, "score") or b""
     stored = working.record(attested_key(service, payment))
     return None if stored is None else ATTESTED_RECORD.decode(stored)

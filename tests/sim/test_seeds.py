@@ -1,6 +1,8 @@
-"""Seeds in chunks that parallel workers share: one of each chunk in every run, all of them with `--long`. And every seed that ever failed.
+"""Runs simulator seeds, including every seed that has ever failed.
 
-A failing seed is fixed or argued, never skipped: it joins `tests/regressions/seeds.txt` with its story.
+Seeds are grouped into chunks for parallel workers. The default run takes one seed from each chunk,
+and `--long` takes all. A failing seed is fixed or explained, never skipped, and is added to
+`tests/regressions/seeds.txt` with a description.
 """
 
 import os
@@ -60,7 +62,7 @@ DEFAULT: list[tuple[Engine, int]] = [
     (
         "raft",
         PRUNING_LATE_FROM + CHUNK,
-    ),  # in the ten before, members change three times only: the long run has them
+    ),  # the previous ten seeds have only three validator set changes; the long run covers them
     ("pbft", ACCIDENTS_FROM),
     ("raft", ACCIDENTS_FROM),
     ("pbft", RAISING_FROM),
@@ -69,11 +71,13 @@ DEFAULT: list[tuple[Engine, int]] = [
     ("raft", WAITING_FROM),
 ]
 DRAW = 7_621
-"""Draws the seeds of a run without `--long`: found by trial, as one with which nearly every kind of network, fault and hostile member is there."""
+"""The random seed that selects the seeds of a run without `--long`. It was chosen by trial to cover
+nearly every kind of network, fault and Byzantine behaviour.
+"""
 _DRAWN = Random(DRAW)
 QUICK: list[tuple[Engine, int]] = [
     *((engine, first + _DRAWN.randrange(CHUNK)) for engine, first in DEFAULT),
-    ("pbft", 36),  # with twins, which the draw lacks
+    ("pbft", 36),  # covers twins, which the selection lacks
 ]
 LONG_CHUNK = 25
 LONG_RUN: list[tuple[Engine, range]] = [
@@ -103,7 +107,7 @@ CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::L
 
 
 def broken(results: list[Result], engine: Engine = "pbft") -> list[str]:
-    """A line for each seed that failed, with the command that replays it."""
+    """Return one line per failed seed, with the command that replays it."""
     return [
         f"{result.violation}  ->  ./scripts/replay {result.seed} --engine {engine}\n{result.cause}"
         for result in results
@@ -131,7 +135,7 @@ def test_every_invariant_holds_in_the_seeds_of_the_default_run(engine: Engine, f
     assert "final" in told
     assert "accepted" in told
     assert sum(result.height for result in results) > 10 * CHUNK
-    if first >= CHANGING_FROM:  # machines whose clocks are set by minutes have less time for it
+    if first >= CHANGING_FROM:  # runs with clock steps of minutes have less time for changes
         least = CHUNK // 3 if first >= ACCIDENTS_FROM else CHUNK // 2
         assert sum(result.epochs for result in results) >= least
 
@@ -143,7 +147,9 @@ def test_every_invariant_holds_in_the_seeds_of_the_long_run(engine: Engine, firs
 
 
 def known_seeds() -> list[tuple[Engine, int, str]]:
-    """Lines are `SEED STORY` for PBFT, `raft/SEED STORY` for Raft."""
+    """Return the regression seeds. Lines have the form `SEED STORY` for PBFT and `raft/SEED STORY`
+    for Raft.
+    """
     lines = REGRESSIONS.read_text("utf-8").splitlines()
     told = [line.split(maxsplit=1) for line in lines if line.strip() and not line.startswith("#")]
     return [
@@ -159,7 +165,9 @@ def test_a_seed_that_failed_once_never_fails_again(engine: Engine, seed: int, st
 
 
 def test_the_same_seed_gives_the_same_trace_in_other_processes() -> None:
-    """Nothing iterates a set, and nothing reads a clock: three hash seeds, one digest."""
+    """Three hash seeds must give the same digest, which shows that nothing depends on set order or
+    a real clock.
+    """
     seeds: list[tuple[Engine, int]] = [("pbft", 23), ("pbft", LATER_FROM + 9), ("raft", 5)]
     here = [run_seed(seed, engine=engine).digest for engine, seed in seeds]
     code = f"from tests.sim.run import run_seed; print(*(run_seed(s, engine=e).digest for e, s in {seeds}))"
@@ -194,7 +202,7 @@ def test_the_quick_run_plays_every_kind_of_fault_and_of_hostile_member() -> None
 
 
 def test_the_default_run_plays_every_kind_of_fault_and_of_hostile_member() -> None:
-    """A swarm that never draws something would be blind to it without a word."""
+    """A fault that is never drawn would silently go untested."""
     plans = [plan_of(seed) for seed in range(1, 201)]
     assert {plan.members for plan in plans} == {1, 4, 5, 7}
     assert {fault for plan in plans for fault in plan.faults} == set(FAULTS)
@@ -226,7 +234,7 @@ def test_the_default_run_plays_every_later_fault_with_each_engine(engine: Engine
 
 
 def test_the_plans_of_old_seeds_have_no_later_fault() -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     for seed in range(1, 400):
         plan = plan_of(seed)
         later = {*LATER_FAULTS, *LATER_CRASH_POINTS, *ACCIDENTS, HOLES}

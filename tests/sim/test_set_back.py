@@ -1,4 +1,6 @@
-"""A whole machine is set back while the network runs: its peers know better, and it halts before it signs."""
+"""Tests that a machine rolled back in a running network learns of the rollback from its peers and
+halts before it signs.
+"""
 
 from dataclasses import replace
 
@@ -10,7 +12,9 @@ from tests.sim.world import World
 
 
 def played(engine: Engine) -> World:
-    """A calm network in which member 2's machine is set back now and then; where its peers knew better, it stays down."""
+    """Run a healthy network in which validator 2's machine is occasionally rolled back. It stays
+    down if its peers detect the rollback.
+    """
     plan = replace(plan_of(3, engine), faults=(), weather=FAIR, chaos_ms=6_000)
     plan = (
         replace(plan, set_back=2)
@@ -26,7 +30,7 @@ def played(engine: Engine) -> World:
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_a_machine_that_is_set_back_halts_before_it_signs(engine: Engine) -> None:
-    """The checker (`checkers.set_back`) would have raised at its first new signature."""
+    """`checkers.set_back` would raise at the machine's first new signature."""
     world = played(engine)
     assert world.set_back.binding > 0
     assert world.noted["alarm"] >= world.set_back.binding
@@ -36,7 +40,7 @@ def test_a_machine_that_is_set_back_halts_before_it_signs(engine: Engine) -> Non
 
 
 def test_only_seeds_of_raft_that_nobody_had_played_set_a_machine_back() -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     drawn = [plan_of(seed, "raft").set_back for seed in SETTING_BACK[:50]]
     assert {0, 1, 2, None} <= set(drawn)
     for seed in (*range(1, 200), 40_000, SETTING_BACK.start - 1, SETTING_BACK.stop, 3_000_000):

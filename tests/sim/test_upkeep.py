@@ -1,5 +1,5 @@
-"""Ledgers are looked after in the middle of chaos, as the swarm draws it: what is drawn, and that the checkers would see what must
-not be. The seeds themselves stand in `test_seeds`.
+"""Tests that the simulator generates ledger maintenance under faults, and that its checkers detect
+violations. `test_seeds` runs the seeds themselves.
 """
 
 from dataclasses import replace
@@ -38,7 +38,9 @@ SMALL = Pace(
 
 
 def plan_with(engine: Engine, upkeep: Upkeep, **changes: object) -> Plan:
-    """Four members and an observer in fair weather with few clients, and nothing but this upkeep."""
+    """Return a plan with four validators, an observer, a healthy network, few clients, and only
+    this maintenance.
+    """
     plan = replace(plan_of(UPKEEP_FROM, engine), members=4, changes=(), hostile={}, faults=())
     calm = {"chaos_ms": 5_000, "weather": FAIR, "submissions_every_ms": 150, "quorum_read_every_ms": 0, "hand_over_every_ms": 0}  # fmt: skip
     room = with_fields(plan.parameters, max_validity_ms=4_000, idle_block_ms=300, block_transactions_max=50, block_work_max=40_000)  # fmt: skip
@@ -46,7 +48,9 @@ def plan_with(engine: Engine, upkeep: Upkeep, **changes: object) -> Plan:
 
 
 def forgetful(upkeep: Upkeep) -> Plan:
-    """Ids are free again after five seconds, and there are more than twice as many."""
+    """Return a plan in which used ids are freed after five seconds and the run lasts more than
+    twice as long.
+    """
     plan = plan_with("pbft", upkeep, chaos_ms=12_000)
     short = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
     return replace(plan, parameters=short, validity_ms=(200, 2_000))
@@ -62,7 +66,7 @@ def played(plan: Plan) -> Play:
     return play
 
 
-# -- what is drawn -----------------------------------------------------------------------------------------------------
+# -- generated plans -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -82,7 +86,7 @@ def test_new_seeds_look_after_ledgers_at_every_pace(engine: Engine) -> None:
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_old_seeds_look_after_no_ledger(engine: Engine) -> None:
-    """So that a seed that failed once plays again what failed."""
+    """Existing seeds must not change, so that past failures stay reproducible."""
     for seed in (1, LATER_FROM, 40_000, CHANGING_FROM, 3_000_000, UPKEEP_FROM - 1):
         assert plan_of(seed, engine).upkeep is None
     for seed in (UPKEEP_FROM, 5_000_000, 8_000_000, MENDING_FROM - 1):
@@ -101,7 +105,7 @@ def test_the_newest_seeds_damage_several_disks_also_while_members_change(engine:
     assert any(upkeep.puts_back_ms for _, upkeep in both)
 
 
-# -- what is played ----------------------------------------------------------------------------------------------------
+# -- runs ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -150,7 +154,7 @@ def test_a_liar_is_named_and_the_observer_joins() -> None:
     assert play.nemesis.struck["upkeep: joined"] >= 4
 
 
-# -- what the checkers would see ---------------------------------------------------------------------------------------
+# -- checkers detect violations --------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")

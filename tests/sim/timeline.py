@@ -1,11 +1,13 @@
-"""Virtual time: one heap of milliseconds. What is planned for one moment happens in the order in which it was planned."""
+"""An event queue in virtual milliseconds. Events due at the same time run in the order in which
+they were scheduled.
+"""
 
 import heapq
 from collections.abc import Callable
 
 
 class Timeline:
-    """Milliseconds since the run began, and what is planned for later."""
+    """The virtual time since the start of the run, and the scheduled events."""
 
     def __init__(self) -> None:
         self.now_ms = 0
@@ -13,7 +15,9 @@ class Timeline:
         self._count = 0
 
     def next_count(self) -> int:
-        """A number that nothing else has: it orders what happens at one moment, and names submissions."""
+        """Return a unique, increasing number, used to order simultaneous events and to identify
+        submissions.
+        """
         self._count += 1
         return self._count
 
@@ -21,7 +25,7 @@ class Timeline:
         heapq.heappush(self._heap, (self.now_ms + delay_ms, self.next_count(), action))
 
     def run(self, until_ms: int) -> None:
-        """Play everything up to a moment."""
+        """Run all events scheduled up to `until_ms`."""
         heap = self._heap
         while heap and heap[0][0] <= until_ms:
             self.now_ms, _, action = heapq.heappop(heap)

@@ -1,7 +1,8 @@
-"""What a seed says of ledgers that are looked after: who joins from a snapshot, when, and how small the pieces are.
+"""Draws a seed's ledger maintenance: which nodes join from a snapshot, when, and with what chunk
+sizes.
 
-Drawn from a stream of its own, and only from `plan.UPKEEP_FROM` on: every seed before plays what it always played. Here: the
-wishes and nothing of the world; `tending` does it in the middle of chaos.
+Maintenance uses a separate random stream and starts at `plan.UPKEEP_FROM`, so earlier seeds are
+unaffected. This module only plans it; `tending` carries it out during the fault phase.
 """
 
 from collections.abc import Iterator
@@ -17,13 +18,16 @@ from tallystick.node.maintenance.join import snapshot_download
 from tallystick.node.maintenance.prune import pruner
 
 DIES_AFTER = (None, None, 0, 1, 2, 3, 5, 8, 13)
-"""The power fails after so many durable changes of a process of upkeep; None: it does not."""
+"""The number of durable changes that a maintenance command makes before the power fails. None means
+no failure.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """The constants of those who give and take snapshots. Small ones make rare paths common: many pieces, little budget, few
-    states held, and little patience."""
+    """Tuning constants for snapshot transfer. Small values make rare paths common: many chunks, a
+    small budget, few retained states and short timeouts.
+    """
 
     state_chunk_bytes: int
     outlines_bytes: int
@@ -34,7 +38,7 @@ class Pace:
 
     @contextmanager
     def kept(self) -> Iterator[None]:
-        """While this holds, everybody keeps to it."""
+        """Apply these constants to all nodes for the duration of the context."""
         with ExitStack() as stack:
             for module, name, value in (
                 (bounds, "STATE_CHUNK_BYTES", self.state_chunk_bytes),
@@ -56,19 +60,27 @@ class Pace:
 class Upkeep:
     pace: Pace
     wipes_ms: tuple[int, ...]
-    """When the observer loses its disk, and joins anew."""
+    """The times at which the observer loses its disk and joins again."""
     forgets_ms: tuple[int, ...]
-    """When a member that has signed loses its ledger, and its operator tries to join anew."""
+    """The times at which a validator that has signed loses its ledger, and its operator tries to
+    join again.
+    """
     prunes_every_ms: int = 0
-    """About so often one member, or the observer, lets old transactions go while it runs; 0: never."""
+    """The average interval at which one validator or the observer prunes online, or 0 for never."""
     rots_ms: tuple[int, ...] = ()
-    """When a disk has lost, swapped or changed some rows, and is repaired before its node starts again."""
+    """The times at which rows on one disk are lost, swapped or changed. The disk is repaired before
+    its node restarts.
+    """
     rots_together_ms: tuple[int, ...] = ()
-    """When several disks are damaged at once, whether members change or not. One whole copy of every block is left."""
+    """The times at which several disks are corrupted at once, even during validator set changes.
+    One intact copy of every block remains.
+    """
     puts_back_ms: tuple[int, ...] = ()
-    """When a node that prunes is stopped, and gets back from its archive what it has let go."""
+    """The times at which a pruning node is stopped and restores its pruned data from its
+    archive.
+    """
     prunes_late_ms: int = 0
-    """Up to so long after they were read, old rows leave; 0: at once."""
+    """The maximum delay between reading old rows and deleting them, or 0 for no delay."""
 
 
 def drawn(draw: Random, chaos_ms: int) -> Upkeep:
@@ -92,7 +104,7 @@ def drawn(draw: Random, chaos_ms: int) -> Upkeep:
 
 
 def mended(draw: Random, upkeep: Upkeep, chaos_ms: int) -> Upkeep:
-    """What later seeds add: more damage, and the way back from an archive."""
+    """Add the maintenance of later seeds: more disk corruption, and restores from an archive."""
     return replace(
         upkeep,
         rots_together_ms=_moments(draw, draw.choice((0, 1, 2, 3)), chaos_ms),

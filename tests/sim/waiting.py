@@ -1,7 +1,8 @@
-"""Payments that wait, and the people who decide about them: what clients do at level 3.
+"""Generates held payments and reviewers' decisions, the client workload of protocol level 3.
 
-Such a network is founded at that level, and its governor lets people decide about every payment up to a limit. Half-way through the chaos it is raised
-to a level that brings nothing: what waits must not notice. Every draw comes from a stream of its own.
+The network starts at that level, and its governor allows manual review of every payment up to a
+limit. Halfway through the fault phase, the network is upgraded to a level with no changes, which
+must not affect held payments. All draws use a separate random stream.
 """
 
 from collections.abc import Callable
@@ -42,11 +43,13 @@ from tests.sim.workload import Payer, Workload
 
 LEVEL = 3
 CAP_MINOR, TWO_ABOVE_MINOR, PEOPLE_MINOR = 3_000, 5_000, 8_000
-"""Above the first a payment waits, above the second two people let it go, above the third it is rejected."""
+"""The amounts above which a payment is held, requires dual approval, and is rejected,
+respectively.
+"""
 
 
 def founded(genesis: Genesis) -> BlockResult:
-    """The first state of a network that has been raised to level 3, with limits of rule R02."""
+    """Return the initial state of a network at protocol level 3, with limits for rule R02."""
     first = first_state(genesis)
     members = MEMBERSHIP.decode(present(first.records[MEMBERS_KEY], "members"))
     first.records.update(records_of(LEVELS[LEVEL], members))
@@ -63,7 +66,9 @@ def founded(genesis: Genesis) -> BlockResult:
 
 
 def at_level_3(first: Callable[[Genesis], BlockResult] = founded) -> ExitStack:
-    """While this is open, networks are founded at level 3 by `first`, and there is a level 4, which brings nothing."""
+    """Return a context in which `first` creates networks at protocol level 3, and a level 4 with no
+    changes exists.
+    """
     following = replace(LEVELS[LEVEL], number=LEVEL + 1)
     kinds = state_machine._EXECUTED_BY[LEVEL]
     stack = ExitStack()
@@ -76,15 +81,17 @@ def at_level_3(first: Callable[[Genesis], BlockResult] = founded) -> ExitStack:
 
 @dataclass(slots=True)
 class Waiting:
-    """Makes payments that wait, decisions about them, and appointments; some of them wrong."""
+    """Generates held payments, decisions on them, and reviewer appointments, some of them
+    invalid.
+    """
 
     clients: Workload
     draw: Random
     cases: dict[bytes, Payment] = field(default_factory=dict)
-    """What waits, by digest."""
+    """The held payments, by digest."""
     over: list[tuple[bytes, Payment]] = field(default_factory=list)
     appointed: dict[int, AppointmentRecord] = field(default_factory=dict)
-    """By bank."""
+    """The reviewer appointments, by bank."""
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         if isinstance(transaction, Payment):
@@ -100,7 +107,7 @@ class Waiting:
             self.appointed[bank] = record
 
     def make(self) -> bytes | None:
-        """A transaction, or None: then a client makes something else."""
+        """Return a transaction, or None to let the client generate a different kind."""
         what = self.draw.random()
         if what < 0.4:
             return self._pay()
@@ -136,7 +143,7 @@ class Waiting:
             digest, payment = draw.choice(self.over)
         shown = money_of(payment)
         if draw.random() < 0.05:
-            shown["amount_minor"] += 1  # a page that lies
+            shown["amount_minor"] += 1  # as if the reviewer's page showed a false amount
         return self._sign(Decide, who, payment=digest, verdict=verdict, **shown)
 
     def _appoint(self) -> bytes:

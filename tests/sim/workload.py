@@ -1,7 +1,8 @@
-"""Clients: they open accounts, issue and pay, make every mistake that clients make, and ask again elsewhere when nobody answers.
+"""Simulated clients that open accounts, issue assets, pay, make typical mistakes, and retry at
+another node if they get no response.
 
-A client never gives up on a transaction that it sent well-formed; it tries another node with the same bytes. What it is told
-is handed to the checkers.
+A client retries a well-formed transaction with the same bytes. All responses are passed to the
+checkers.
 """
 
 from dataclasses import dataclass, field
@@ -39,15 +40,19 @@ ROLLING_MINOR = 400_000
 SUPPLY_CAP_MINOR = 5_000_000
 STRANGER = 99
 GOVERNOR = 1
-"""The bank whose root account changes the members."""
+"""The bank whose root account changes the validator set."""
 RETRIES_MAX = 5
 
 KNOWN_TO_SOME = ("\U0001fae8", "\U0001fae9", "\u2ffc", "\u180e", "\u0560", "é")
-"""Characters that some releases of Python call printable and others do not, or did not; the last one is plain."""
+"""Characters that only some Python releases consider printable. The last one is printable in all of
+them.
+"""
 
 
 def genesis_of(plan: Plan, keys: VoteKeys) -> Genesis:
-    """A small network: three banks, two assets, tight limits."""
+    """Return the genesis document of a small network with three banks, two assets and tight
+    limits.
+    """
     members = tuple(
         MemberEntry(NodeId(node), f"node-{node}", ParticipantId(node % BANKS), keys.public[node], bytes([node]) * 32)
         for node in range(plan.members)
@@ -82,22 +87,22 @@ class Payer:
 
 
 class Town(Protocol):
-    """What clients see of the world."""
+    """The clients' interface to the simulated world."""
 
     def shown_ms(self) -> int:
-        """What a good clock shows."""
+        """Return the reading of an accurate clock."""
         ...
 
     def submit(self, bodies: tuple[bytes, ...], wait: Wait, attempt: "Attempt") -> None: ...
 
     def after(self, delay_ms: int, attempt: "Attempt") -> None:
-        """Look after this attempt later."""
+        """Schedule a retry of this attempt after `delay_ms`."""
         ...
 
 
 @dataclass(slots=True)
 class Attempt:
-    """Some transactions on their way to a final answer."""
+    """A group of transactions that a client submits until it gets a final response."""
 
     bodies: tuple[bytes, ...]
     wait: Wait
@@ -106,7 +111,7 @@ class Attempt:
 
 
 class MakesMore(Protocol):
-    """Makes transactions of its own among the others."""
+    """A generator that adds its own transactions to the workload."""
 
     def make(self) -> bytes | None: ...
 
@@ -122,9 +127,9 @@ class Workload:
     payers: list[Payer] = field(default_factory=list)
     sent: list[bytes] = field(default_factory=list)
     new_keys: dict[bytes, int] = field(default_factory=dict)
-    """Id of an OpenAccount or ReplaceKeys → number of the key that the account gets."""
+    """Maps the id of an `OpenAccount` or `ReplaceKeys` to the number of the account's new key."""
     waiting: "MakesMore | None" = None
-    """At level 3: makes payments that wait, and what belongs to them."""
+    """The generator of held payments and related transactions, at protocol level 3."""
     _count: int = 0
 
     def __post_init__(self) -> None:
@@ -132,10 +137,10 @@ class Workload:
             account = account_id(self.purse.chain, ParticipantId(bank), 0)
             self.payers.append(Payer(account, bank, bank))
 
-    # -- the ledger's answers ------------------------------------------------------------------------------------------
+    # -- the ledger's answers ----------------------------------------------------------------------
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
-        """An account has been opened: it can pay from now on. Or it signs with another key."""
+        """Track newly opened accounts, which can now pay, and key replacements."""
         if self.waiting is not None:
             self.waiting.on_outcome(height, transaction, outcome)
         if outcome.status != Status.SETTLED:
@@ -156,26 +161,26 @@ class Workload:
         retry = any(answer.reason is not None and answer.reason.retryable for answer in answers)
         attempt.done = not retry and all(answer.state != "pending" for answer in answers)
 
-    # -- sending -------------------------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     def send_some(self) -> None:
-        """One submission of one client."""
+        """Make one submission from one client."""
         bodies = tuple(self.make() for _ in range(self.draw.randint(1, self.plan.bodies_per_submission)))  # fmt: skip
         wait = self.draw.choice((Wait.RECEIVED, Wait.ACCEPTED, Wait.FINAL, Wait.FINAL))
         self.try_(Attempt(bodies, wait))
 
     def try_(self, attempt: Attempt) -> None:
-        """Once more, at some node."""
+        """Submit the attempt to a node, unless it is done or has no retries left."""
         if attempt.done or attempt.tries == RETRIES_MAX:
             return
         attempt.tries += 1
         self.town.submit(attempt.bodies, attempt.wait, attempt)
         self.town.after(self.plan.retry_ms, attempt)
 
-    # -- what they send ------------------------------------------------------------------------------------------------
+    # -- transactions ------------------------------------------------------------------------------
 
     def make(self) -> bytes:
-        """A transaction, right or wrong."""
+        """Return a new transaction, which may be invalid."""
         more = None if self.waiting is None or self._count < 6 else self.waiting.make()
         if more is not None:
             raw = more
@@ -195,7 +200,7 @@ class Workload:
         return raw
 
     def fields(self, payer: Payer, **changes: object) -> dict[str, object]:
-        """The fields that all kinds share, with a new id."""
+        """Return the fields common to all transaction kinds, with a new id."""
         self._count += 1
         common: dict[str, object] = {
             "chain": self.purse.chain,
@@ -234,7 +239,9 @@ class Workload:
         return self.purse.sign(OpenAccount(**(fields | mine)), bank.key)  # type: ignore[arg-type]
 
     def replace_keys(self) -> bytes:
-        """A customer's own wish, or his bank's. Banks keep theirs, with which their operators sign."""
+        """Return a key replacement for a customer, signed by the customer or their bank. Banks keep
+        their keys, because their operators sign with them.
+        """
         customers = self.payers[BANKS:]
         if not customers:
             return self.pay()
@@ -247,7 +254,9 @@ class Workload:
         return self.purse.sign(ReplaceKeys(**(fields | mine)), signer.key)  # type: ignore[arg-type]
 
     def name_a_member(self) -> bytes:
-        """Somebody who has no say in it wants a member whose name all nodes must judge alike."""
+        """Return an unauthorised request to add a validator with an unusual name, which all nodes
+        must validate identically.
+        """
         payer = self.draw.choice([each for each in self.payers if each != self.payers[GOVERNOR]])
         name = f"Bank {self.draw.choice(KNOWN_TO_SOME)}"
         entry = MemberEntry(NodeId(99), name, ParticipantId(1), bytes(range(32)), bytes([99]) * 32)
@@ -255,7 +264,7 @@ class Workload:
         return self.purse.sign(ChangeMembers(**(self.fields(payer) | mine)), payer.key)  # type: ignore[arg-type]
 
     def wrong(self) -> bytes:
-        """A client's mistake, or a thief's attempt."""
+        """Return an invalid transaction: a client's mistake or an attempted theft."""
         payer, draw = self.draw.choice(self.payers), self.draw
         match draw.choice(
             (
@@ -320,10 +329,10 @@ class Workload:
         return self.purse.sign(again, payer.key)
 
     def _resigned(self, payer: Payer) -> bytes:
-        """Somebody takes a message that he has seen, and signs it himself."""
+        """Return another account's transaction, signed again with a stranger's key."""
         first = self._signed(payer)
         if self.draw.random() < 0.5:
-            self.sent.append(first)  # its owner sends it too, later
+            self.sent.append(first)  # the owner also sends it later
         return self.purse.sign(replace(decode(first), witnesses=()), STRANGER)
 
     def _issue_too_much(self) -> bytes:

@@ -1,4 +1,6 @@
-"""The kernel's world and everything that may go wrong in it: what the nemesis does to processes, disks, clocks and cuts."""
+"""Extends the kernel with the faults that the nemesis injects into processes, disks, clocks and the
+network.
+"""
 
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
 from tallystick.network.wire.errors import OperationalError
@@ -18,12 +20,12 @@ __all__ = ["OBSERVER", "Host", "MakeReplica", "World"]
 
 
 class World(Kernel):
-    """A world that breaks."""
+    """A simulation kernel that supports fault injection."""
 
     def __init__(self, plan: Plan, make_replica: MakeReplica = Replica) -> None:
         super().__init__(plan, make_replica)
         self.refusals = 0
-        """How often a node was started with an older database."""
+        """How often a node was started with an outdated database."""
         self._backups: dict[str, Copy] = {}
 
     @property
@@ -46,7 +48,7 @@ class World(Kernel):
         return None
 
     def pause(self, name: str, for_ms: int) -> None:
-        """SIGSTOP: events queue up and are all heard at the end."""
+        """Pause a process, like SIGSTOP. Events queue up and are delivered when it resumes."""
         host = self.host(name)
         if host.up and self.now_ms >= host.paused_until_ms:
             host.paused_until_ms = self.now_ms + for_ms
@@ -99,7 +101,9 @@ class World(Kernel):
             host.clock.jump(max(least_ms, min(by_ms, limit_ms - offset_ms)))
 
     def clock_set(self, names: list[str], by_ms: int, for_ms: int) -> None:
-        """The time of day at these machines is wrong by minutes for a while; their steady clocks go on."""
+        """Temporarily step these machines' wall clocks by minutes. Their monotonic clocks are
+        unaffected.
+        """
         hosts = [self.host(name) for name in names]
         for host in hosts:
             host.set_ms += by_ms
@@ -111,7 +115,7 @@ class World(Kernel):
         self.at(for_ms, put_right)
 
     def swizzle(self, order: list[int], noticed: bool, step_ms: int, hold_ms: int) -> None:
-        """Cut nodes off one after the other, hold, then let them back in the opposite order."""
+        """Isolate nodes one after another, wait, then reconnect them in reverse order."""
         whole_ms = (len(order) - 1) * step_ms + hold_ms
         for number, node in enumerate(order):
             for_ms = whole_ms + (len(order) - 1 - 2 * number) * step_ms
@@ -122,20 +126,26 @@ class World(Kernel):
 
             self.at(number * step_ms, isolate)
 
-    # -- disks ---------------------------------------------------------------------------------------------------------
+    # -- disks -------------------------------------------------------------------------------------
 
     def fail_read(self, name: str, back_after_ms: int) -> None:
-        """The next read raises, and the node halts. A restart finds a disk that can be read."""
+        """Make the next disk read fail, which halts the node. The disk is readable again after a
+        restart.
+        """
         host = self.host(name)
         host.down_for_ms, host.disk.read_fails = back_after_ms, True
 
     def fail_write(self, name: str, kept: bool, back_after_ms: int) -> None:
-        """The next write raises, and the node halts. It may have written all the same."""
+        """Make the next disk write fail, which halts the node. The data may still have been
+        written.
+        """
         host = self.host(name)
         host.down_for_ms, host.disk.write_fails = back_after_ms, "kept" if kept else "lost"
 
     def fill_disk(self, name: str, for_ms: int, back_after_ms: int) -> None:
-        """No space for a while: the node halts, and whenever it is started before there is space, it halts again."""
+        """Fill the disk temporarily. The node halts, and halts again if it restarts before space is
+        free.
+        """
         host = self.host(name)
         host.down_for_ms, host.disk.full = max(20, back_after_ms), True
 
@@ -145,8 +155,12 @@ class World(Kernel):
         self.at(for_ms, empty)
 
     def roll_back_disk(self, name: str, after_ms: int) -> None:
-        """Somebody starts the node with a copy of its database from before. If it has signed since, the guard tells, and it
-        must refuse (I5); then it gets its own disk back. Not the observer, which signs nothing and has no guard."""
+        """Restart a node with an older copy of its database.
+
+        If the node has signed since the copy was made, the double-sign guard must make it refuse to
+        start (I5), and its own disk is then restored. This does not apply to the observer, which
+        signs nothing and has no guard.
+        """
         host = self.host(name)
         copy = host.disk.copy()
 
@@ -170,13 +184,17 @@ class World(Kernel):
         raise Violation("I5", f"{host.name} starts from a database older than its guard")
 
     def set_machine_back(self) -> None:
-        """The members that the plan names come back from a backup of the whole machine: database and guard together. They
-        ask their peers before they sign, and halt; the operator, who learns nothing, sets them back again."""
+        """Restore the planned validators from a whole-machine backup that includes both database
+        and guard.
+
+        They query their peers before signing, and halt. The simulated operator then repeats the
+        rollback.
+        """
         for host in self.hosts:
             forgets = host.node == self.plan.set_back
             if (forgets or self.plan.hostile.get(host.node) == SET_BACK) and not self.healed:
                 copy = self._backups.get(host.name)
-                # What a start goes by: the record beside the key may be older.
+                # Startup uses the guard record in the database; the guard file may be older.
                 guard = None if copy is None else copy.database.get(schema.GUARD)
                 if forgets and copy is not None:
                     if not self.set_back.binds(host, guard, self.hosts):
@@ -190,27 +208,29 @@ class World(Kernel):
                     self.set_back.restored(host, guard, self.hosts)
 
     def wipe(self, host: Host, back_after_ms: int) -> None:
-        """It comes back with an empty disk. Only for who has never signed anything, which is not checked here."""
+        """Restart a host with an empty disk. The caller must ensure that the host has never signed
+        anything.
+        """
         self.crash(host, back_after_ms)
         host.disk.restore(Copy({}, None))
         host.durable = (0, b"")
 
     def haunt(self, sender: NodeId, frame: bytes) -> None:
-        """A frame of somebody who takes no part any more reaches everybody else."""
+        """Deliver a frame from a removed validator to all other nodes."""
         for peer in self.numbers:
             if peer != sender:
                 self._post(sender, peer, frame)
 
     def stop(self) -> None:
-        """The run is over: nothing is left behind that still waits."""
+        """Kill any maintenance commands that are still running at the end of the run."""
         for host in self.hosts:
             if host.errand is not None:
                 host.errand.kill()
 
-    # -- the end of all faults -----------------------------------------------------------------------------------------
+    # -- healing -----------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """Faults stop: everybody is up and hears everybody."""
+        """End all faults, so that every node is running and connected."""
         self.healed = True
         self.net.weather = FAIR
         self._join(set(self.net.cut))

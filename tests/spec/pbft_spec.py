@@ -1,12 +1,18 @@
-"""Chain-linked PBFT as an explicit relation: what a member may sign, given what has been signed (DIVERGENCE.md of consensus/pbft).
+"""An executable specification of chain-linked PBFT: what a validator may sign, given what has been
+signed (see DIVERGENCE.md in consensus/pbft).
 
-`Rules` is the protocol, one method per rule. `search.search` plays every order of its actions within a bound, with one liar among four;
-`pbft_witness` holds real engines to the same rules. A weakened rule is a subclass that overrides one method: the search must then
-find two blocks committed at one height.
+`Rules` is the protocol, with one method per rule. `search.search` explores every order of its
+actions within a bound, with one Byzantine validator among four. `pbft_witness` checks real engines
+against the same rules. A weakened rule is a subclass that overrides one method, and the search must
+then find two blocks committed at one height.
 
-Why the state is small. Messages stay for ever, and every rule says "some message exists", so who has seen what needs no place.
-The liar keeps nothing: its vote for anything exists, so two honest votes of three are a certificate, and any leader may propose
-anything to anybody. A statement of view v rests on statements of views up to v, so the views can be played one after another.
+The state space is small for three reasons:
+
+- Messages are never removed, and every rule requires only that a message exists, so deliveries are
+  not tracked.
+- The Byzantine validator has no state. It votes for everything, so two of three honest votes form a
+  certificate, and any leader may propose anything to any validator.
+- A statement in view v depends only on views up to v, so views can be explored in order.
 """
 
 from collections.abc import Collection, Container, Iterable, Iterator
@@ -17,12 +23,12 @@ from typing import NamedTuple, TypeAlias
 
 Link: TypeAlias = str | bytes
 Certificate: TypeAlias = tuple[int, int, Link]
-"""(view, height, link): the order of certificates is the order of such tuples' first two places."""
+"""A certificate as (view, height, block hash). Certificates are ordered by view, then height."""
 Place: TypeAlias = tuple[int, Link]
 
 ROOT = ""
 NONE: Certificate = (-1, 0, ROOT)
-"""Nothing was prepared yet: the root is everybody's tip."""
+"""The initial certificate: nothing is prepared, and the root is every validator's tip."""
 
 
 def rank(certificate: Certificate) -> tuple[int, int]:
@@ -30,12 +36,16 @@ def rank(certificate: Certificate) -> tuple[int, int]:
 
 
 class Rules:
-    """The protocol as written. In the search a link is the string of the payloads down to it: its prefixes are its ancestors."""
+    """The rules of the PBFT protocol. In the search, a block hash is the string of payloads from
+    the root, so its prefixes are its ancestors.
+    """
 
     mixes_prepares = mixes_commits = votes_in_the_past = False
 
     def tips(self, shown: Iterable[Certificate]) -> frozenset[Certificate]:
-        """On which certificates may a view open that q view changes with these certificates justify? On one."""
+        """Return the certificates on which a new view may open, given those in q view changes. The
+        correct rule allows exactly one.
+        """
         found = list(shown)
         top = max(self.measure(certificate) for certificate in found)
         return frozenset(each for each in found if self.measure(each) == top)
@@ -51,8 +61,12 @@ class Rules:
         parent: Link,
         committed: Container[Link],
     ) -> bool:
-        """`prepared`: what this member PREPAREd in this view, in order. A child of the last; first, the tip; or a child of what
-        is committed, above the last and above a tip."""
+        """Return whether a validator may PREPARE a block, given the blocks that it has `prepared`
+        in this view, in order.
+
+        The block must be a child of the last prepared block, or the tip if none was prepared, or a
+        child of a committed block that is above both the last prepared block and a tip.
+        """
         height, link = block
         if prepared:
             last_height, last = prepared[-1]
@@ -62,7 +76,9 @@ class Rules:
         return parent in committed and any(tip[1] < height for tip in tips)
 
     def may_show(self, known: Certificate, shown: Certificate, committed: Container[Link]) -> bool:
-        """A VIEW-CHANGE shows the largest certificate that its sender knows; `known` it surely does."""
+        """Return whether a VIEW-CHANGE may carry `shown`. It must carry the sender's highest
+        certificate, which is at least `known`.
+        """
         return rank(shown) >= rank(known)
 
 
@@ -102,7 +118,9 @@ class CommitsOfTwoViewsAdd(Rules):
 
 
 class VotesInAViewLeftBehind(Rules):
-    """All sign VIEW-CHANGE, and vote on in the old view: what they show says nothing about what they will have committed."""
+    """A weakened rule: validators keep voting in the old view after signing VIEW-CHANGE, so their
+    view changes omit what they later commit.
+    """
 
     votes_in_the_past = True
 
@@ -122,7 +140,7 @@ class ShowsNothingOfWhatIsCommitted(Rules):
         return known[2] in committed or rank(shown) >= rank(known)
 
 
-# -- the bounded search ------------------------------------------------------------------------------------------------
+# -- the bounded search ----------------------------------------------------------------------------
 
 
 class Member(NamedTuple):
@@ -137,10 +155,10 @@ class State(NamedTuple):
     view: int = 0
     tips: frozenset[Certificate] = frozenset([NONE])
     certificates: frozenset[Certificate] = frozenset([NONE])
-    """Prepared certificates of views left behind."""
+    """The prepared certificates of earlier views."""
     committed: frozenset[Link] = frozenset([ROOT])
     members: tuple[Member, ...] = (Member(), Member(), Member())
-    """The three honest ones, sorted: they are interchangeable."""
+    """The three honest validators, sorted because they are interchangeable."""
 
 
 @dataclass(frozen=True)
@@ -149,7 +167,9 @@ class World:
     views: int = 2
     heights: int = 2
     lying_leaders: frozenset[int] | None = None
-    """Views whose leader lies. None: all. In the others everybody hears of one chain of proposals."""
+    """The views with a Byzantine leader, or None for all views. In other views, all validators see
+    one chain of proposals.
+    """
 
     def blocks(self) -> list[str]:
         runs = [product("ab", repeat=height) for height in range(1, self.heights + 1)]
@@ -159,7 +179,7 @@ class World:
         return State()
 
     def canonical(self, state: State) -> State:
-        return state  # its members are sorted as they move
+        return state  # validators are already sorted on each transition
 
     def fault(self, state: State) -> str:
         links = sorted(str(link) for link in state.committed)
@@ -237,7 +257,7 @@ class World:
 
 
 def _quorums(ballots: Iterable[tuple[Place, ...]]) -> set[str]:
-    """Links with two honest votes: the liar's is the third."""
+    """Return the block hashes with two honest votes. The Byzantine validator supplies the third."""
     votes = [str(link) for ballot in ballots for _, link in set(ballot)]
     return {link for link in votes if votes.count(link) >= 2}
 
@@ -255,7 +275,9 @@ def _used(state: State) -> set[str]:
 
 
 def _first_free_name(link: str, used: set[str]) -> bool:
-    """Payloads are interchangeable: `b` on a parent only when `a` on it is in use."""
+    """Return whether `link` uses payload `b` only where `a` is in use on the same parent. Payloads
+    are interchangeable, so this removes symmetric states.
+    """
     return all(payload == "a" or link[:at] + "a" in used for at, payload in enumerate(link))
 
 
@@ -266,7 +288,9 @@ def _tip_sets(
     certificates: frozenset[Certificate],
     committed: frozenset[Link],
 ) -> list[frozenset[Certificate]]:
-    """Tips that a leader may choose from, after any honest view changes; only the largest sets, for more tips allow more."""
+    """Return the sets of tips that a leader may choose from after any honest view changes. Only
+    maximal sets are returned, because more tips allow more behaviours.
+    """
     real = sorted(certificates, key=lambda certificate: (rank(certificate), str(certificate[2])))
     shows = [[each for each in real if rules.may_show(mine, each, committed)] for mine in known]
     found: set[frozenset[Certificate]] = set()

@@ -1,8 +1,10 @@
-"""Holds PBFT engines to the specification: each signed statement must be one that `Rules` allows, given what was said before.
+"""Checks PBFT engines against the specification: `Rules` must allow each signed statement, given
+the earlier ones.
 
-Liars are not held to anything, and whatever they may have signed counts as signed. A watcher that sees only honest members (`unseen`)
-takes any f others for liars, and learns the root from the first vote on it. A statement counts from the moment at which it is
-durable at its signer, whether a crash kept it from leaving or not. Not here: who signed (the tests' keys are right), liveness.
+Byzantine validators are not checked, and anything that they could have signed counts as signed. A
+checker that sees only honest validators (`unseen`) assumes that any f others are Byzantine, and
+learns the root from the first vote on it. A statement counts once it is durable at its signer, even
+if a crash prevented it from being sent. Signatures and liveness are not checked.
 """
 
 from collections.abc import Callable
@@ -17,7 +19,7 @@ from tests.spec.pbft_spec import NONE, Certificate, Link, Place, Rules, rank
 
 
 class NotAllowed(AssertionError):
-    """An honest member said what the specification does not allow."""
+    """An honest validator signed a statement that the specification does not allow."""
 
 
 @dataclass(slots=True)
@@ -27,22 +29,26 @@ class Witness:
     describe: Callable[[bytes], Block | None]
     liars: frozenset[int] = frozenset()
     unseen: int = 0
-    """So many members may lie, and nobody says which, nor what."""
+    """The number of Byzantine validators whose identity and messages are unknown to the checker."""
     rules: Rules = field(default_factory=Rules)
     statements: int = 0
     _said: set[tuple[int, bytes]] = field(default_factory=set)
     _votes: dict[tuple[int, int, int, Link], set[int]] = field(default_factory=dict)
-    """(phase, view, height, link) → honest signers."""
+    """Maps (phase, view, height, block hash) to the honest signers."""
     _places: dict[tuple[int, int, int, int], Link] = field(default_factory=dict)
-    """(signer, phase, view, height) → link; phase 0 is a proposal."""
+    """Maps (signer, phase, view, height) to the block hash. Phase 0 is a proposal."""
     _prepared: dict[tuple[int, int], tuple[Place, ...]] = field(default_factory=dict)
     _left: dict[int, int] = field(default_factory=dict)
     _known: dict[int, Certificate] = field(default_factory=dict)
     _shown: dict[tuple[int, int], set[Certificate | None]] = field(default_factory=dict)
-    """(signer, view) → what its view changes showed; None for nothing, whether the root was known by then or not."""
+    """Maps (signer, view) to the certificates in its view changes. None means no certificate,
+    whether or not the root was known yet.
+    """
     _tips: dict[int, set[Certificate]] = field(default_factory=dict)
     _opened_honestly: set[int] = field(default_factory=set)
-    """Views whose own leader was heard to open them: what others pass on may be one of a liar's several new views."""
+    """The views whose NEW-VIEW was seen from the leader itself. A relayed NEW-VIEW may be one of
+    several from a Byzantine leader.
+    """
     _parents: dict[Link, Link] = field(default_factory=dict)
     _committed: dict[Link, int] = field(default_factory=dict)
 
@@ -56,9 +62,11 @@ class Witness:
         return NONE[0], NONE[1], self.root or b""
 
     def said(self, signer: int, data: bytes) -> None:
-        """A message that is durable at its signer, or is on its way from a liar. Raises `NotAllowed`."""
+        """Check a message that is durable at its signer or was sent by a Byzantine validator. Raise
+        `NotAllowed` if it violates the specification.
+        """
         if (signer, data) in self._said:
-            return  # whatever was said may be said again
+            return  # retransmissions are always allowed
         message = MESSAGE.decode(data)
         if isinstance(message, NewView):
             self._opened(signer, message)
@@ -75,7 +83,7 @@ class Witness:
         self._said.add((signer, data))
         self.statements += 1
 
-    # -- votes ---------------------------------------------------------------------------------------------------------
+    # -- votes -------------------------------------------------------------------------------------
 
     def _proposed(self, signer: int, message: Proposal) -> None:
         block = self.describe(message.block)
@@ -109,7 +117,9 @@ class Witness:
             self._commit(vote.height, vote.link)
 
     def _learn_tip(self, view: int, before: tuple[Place, ...], vote: Vote) -> None:
-        """A liar shows each member another new view, and nobody else hears of it: any certified tip may have been in it."""
+        """Infer a view's tip from a vote. A Byzantine leader can privately send each validator a
+        different NEW-VIEW with any certified tip.
+        """
         if before or view == 0 or not (self.unseen or view % self.members in self.liars):
             return
         if view in self._opened_honestly:
@@ -118,7 +128,7 @@ class Witness:
             if self._supported(Phase.PREPARE, earlier, vote.height, vote.link):
                 self._tips.setdefault(view, set()).add((earlier, vote.height, vote.link))
         if vote.parent_link in self._committed:
-            # Upon the root nobody has a certificate: whoever saw that tip knows none.
+            # The root has no certificate, so a validator that saw it as the tip knows none.
             upon = (0, vote.height - 1, vote.parent_link) if vote.height > 1 else self._none
             self._tips.setdefault(view, set()).add(upon)
 
@@ -133,7 +143,9 @@ class Witness:
         return len(honest) + len(self.liars) + self.unseen >= quorum_of(self.members)
 
     def prepared_before(self, signer: int, view: int, height: int, link: bytes) -> None:
-        """A PREPARE that became durable, and that a crash kept from leaving: the next one follows it."""
+        """Record a PREPARE that became durable but was not sent because of a crash. The next
+        PREPARE extends it.
+        """
         before = self._prepared.get((signer, view), ())
         if (height, link) not in before:
             self._prepared[signer, view] = (*before, (height, link))
@@ -146,7 +158,7 @@ class Witness:
             self._committed[at] = height
             at, height = self._parents.get(at), height - 1
 
-    # -- views ---------------------------------------------------------------------------------------------------------
+    # -- views -------------------------------------------------------------------------------------
 
     def _leaves(self, signer: int, message: ViewChange) -> None:
         certificate = self._of(message.certificate)
@@ -176,7 +188,7 @@ class Witness:
             and self._maybe(change) not in self._shown.get((change.signer, view), set())
         ]
         if signer in self.liars and (not enough or unsaid or view % self.members != signer):
-            return  # nobody enters a view by this
+            return  # no validator enters a view because of this message
         self._hold(enough, signer, "opens a view with too few")
         self._hold(
             len(unsaid) <= self.unseen, signer, f"shows view changes that {unsaid} never signed"

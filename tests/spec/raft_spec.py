@@ -1,12 +1,18 @@
-"""Raft's log and elections as an explicit relation (Ongaro's thesis, sections 3.3 to 3.6): what a member may do, given what was said.
+"""An executable specification of Raft's log replication and elections (Ongaro's thesis, sections
+3.3 to 3.6).
 
-`Rules` is the protocol, one method or switch per rule; a weakened rule is a subclass, and `search` must then find two entries
-committed at one height. `raft_witness` holds real engines to the same rules.
+`Rules` is the protocol, with one method or flag per rule. A weakened rule is a subclass, and
+`search` must then find two entries committed at one height. `raft_witness` checks real engines
+against the same rules.
 
-Why the state is small. An entry is named by (height, term): a term has one leader, so a log is the tuple of its terms. What a leader
-ever sent in its term is a slice of the longest log it had there, with a commit index up to its last one; votes and acknowledgements
-of a term only grow. So messages are not kept: whatever follows from these histories may still arrive, late, twice or never. A crash
-needs no action of its own: what it forgets (leadership, the commit index), a member may simply never use again.
+The state space is small for three reasons:
+
+- An entry is identified by (height, term). Each term has one leader, so a log is a tuple of terms.
+- Messages are not stored. Everything that a leader sent is a slice of its longest log in that term,
+  with a commit index up to its last one, and a term's votes and acknowledgements only grow. Any
+  message that follows from these histories may arrive late, twice or never.
+- A crash needs no action, because a validator may simply never use the state that a crash would
+  lose (leadership and the commit index).
 """
 
 from collections.abc import Iterator
@@ -14,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 Log: TypeAlias = tuple[int, ...]
-"""The term of each entry, from height 1 on."""
+"""A Raft log, as the term of each entry starting at height 1."""
 
 
 def last_of(log: Log) -> tuple[int, int]:
@@ -22,28 +28,34 @@ def last_of(log: Log) -> tuple[int, int]:
 
 
 class Rules:
-    """The protocol as written."""
+    """The rules of the Raft protocol."""
 
     votes_again = False
-    """A vote that was not on the disk is forgotten, and given a second time."""
+    """Whether a validator can forget a vote that was not persisted, and vote again."""
     acknowledges_its_whole_log = False
     hint_is_match = False
-    """A rejection moves the match index to its hint."""
+    """Whether a rejected append sets the match index to the follower's hint."""
 
     def may_lead(self, candidate: tuple[int, int], voter: tuple[int, int]) -> bool:
-        """(last term, length): the candidate's log is at least as complete."""
+        """Return whether the candidate's log is at least as up to date as the voter's, comparing
+        (last term, length).
+        """
         return candidate >= voter
 
     def may_count(self, entry_term: int, term: int) -> bool:
-        """A leader commits by counting only entries of its own term; older ones are committed through them."""
+        """Return whether a leader may commit an entry by counting replicas. Only entries of its own
+        term qualify; older entries are committed indirectly.
+        """
         return entry_term == term
 
     def commit_limit(self, met: int, length: int) -> int:
-        """How far a follower follows the leader's commit index: no further than its log is known to be the leader's."""
+        """Return the highest commit index that a follower may adopt, which is the end of the prefix
+        known to match the leader's log.
+        """
         return met
 
     def taken(self, log: Log, prev: int, entries: Log) -> Log:
-        """The follower's log after an append that fits: only a conflict truncates."""
+        """Return the follower's log after a matching append. Only a conflict truncates the log."""
         end = prev + len(entries)
         if log[prev:end] == entries:
             return log
@@ -89,12 +101,12 @@ class Member(NamedTuple):
 
 
 class Term(NamedTuple):
-    """What happened in one term."""
+    """The history of one Raft term."""
 
     asks: tuple[tuple[int, int] | None, ...]
-    """Each candidate's last entry, when it stood."""
+    """Each candidate's last log entry when it requested votes."""
     votes: tuple[tuple[int, ...], ...]
-    """For each voter: whom it voted for."""
+    """The candidates that each validator voted for."""
     leader: int | None = None
     log: Log = ()
     commit: int = 0
@@ -105,7 +117,7 @@ class State(NamedTuple):
     members: tuple[Member, ...]
     terms: tuple[Term, ...]
     settled: Log = ()
-    """The longest log that anybody knew to be committed."""
+    """The longest log that any validator knew to be committed."""
 
 
 @dataclass(frozen=True)
@@ -115,7 +127,9 @@ class World:
     terms: int = 2
     entries: int = 2
     after: tuple[str, ...] = ()
-    """Actions, by name, that were played before the search begins: a prelude makes a deep play cheap."""
+    """The names of actions applied before the search starts, which makes deep states cheap to
+    reach.
+    """
 
     @property
     def majority(self) -> int:
@@ -205,7 +219,9 @@ class World:
             )
 
     def _append(self, state: State, term: int, said: Term) -> Iterator[tuple[str, State]]:
-        """Any slice that the leader may ever have sent in its term arrives at somebody. A smaller commit index allows less."""
+        """Yield the delivery, to any follower, of any log slice that the leader could have sent in
+        its term. Lower commit indexes are omitted because they allow less.
+        """
         for node, member in enumerate(state.members):
             if node == said.leader or member.term > term:
                 continue
@@ -257,7 +273,9 @@ class World:
         return ""
 
     def canonical(self, state: State) -> State:
-        """Members are interchangeable: sorted by what they did. A tie may leave two names of one state, which costs time only."""
+        """Return the state with its interchangeable validators sorted by their history. A tie may
+        leave duplicate states, which only costs time.
+        """
         order = sorted(range(self.members), key=lambda node: _deeds(state, node))
         return _renamed(state, order)
 

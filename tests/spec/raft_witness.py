@@ -1,7 +1,9 @@
-"""Holds Raft engines to the specification: votes, appends, acknowledgements and countersignatures that its rules allow.
+"""Checks the votes, appends, acknowledgements and countersignatures of Raft engines against the
+specification.
 
-Raft's members only crash, so all are held to it. An acknowledgement or vote counts from the moment at which it is durable, whether
-it left or not. Engines compact their logs, so below what is final only the certificate speaks.
+Raft tolerates only crashes, so every validator is checked. An acknowledgement or vote counts once
+it is durable, even if it was never sent. Engines compact their logs, so only the quorum certificate
+is available below the final height.
 """
 
 from collections.abc import Callable
@@ -28,21 +30,25 @@ class Witness:
     rules: Rules = field(default_factory=Rules)
     statements: int = 0
     _votes: dict[tuple[int, int], int] = field(default_factory=dict)
-    """(term, voter) → candidate."""
+    """Maps (term, voter) to the candidate."""
     _asks: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
-    """(term, candidate) → last entry of its log."""
+    """Maps (term, candidate) to the candidate's last log entry."""
     _leaders: dict[int, int] = field(default_factory=dict)
     _entries: dict[int, dict[int, tuple[int, bytes]]] = field(default_factory=dict)
-    """Term → what its leader's log has: height → (term of the entry, link)."""
+    """Each term's leader log, as a mapping from height to (entry term, block hash)."""
     _placed: dict[tuple[int, int], bytes] = field(default_factory=dict)
-    """(height, term of the entry) → link: log matching."""
+    """Maps (height, entry term) to the block hash, to check the log matching property."""
     _acked: dict[tuple[int, int], int] = field(default_factory=dict)
-    """(term, member) → highest match."""
+    """Maps (term, validator) to its highest match index."""
     _last: dict[int, tuple[int, int, int]] = field(default_factory=dict)
-    """Member → (term, entry's term, height) of its last acknowledgement: its log is at least that complete."""
+    """Each validator's last acknowledgement as (term, entry term, height). Its log is at least that
+    up to date.
+    """
     _committed: dict[int, bytes] = field(default_factory=dict)
     _committed_in: dict[int, int] = field(default_factory=dict)
-    """Height → the term in which a majority had it: leaders of earlier terms may not know."""
+    """Maps each height to the term in which a majority had it. Leaders of earlier terms may lack
+    the entry.
+    """
     _signed: dict[tuple[int, int, bytes], set[int]] = field(default_factory=dict)
 
     @property
@@ -50,7 +56,9 @@ class Witness:
         return self.members // 2 + 1
 
     def said(self, sender: int, data: bytes, to: int | None = None) -> None:
-        """A message, durable if it must be. `to`: for votes. Raises `NotAllowed`."""
+        """Check a message, which is already durable if the protocol requires it. `to` is the
+        recipient of a vote. Raise `NotAllowed` on a violation.
+        """
         message = MESSAGE.decode(data)
         self.statements += 1
         match message:
@@ -72,7 +80,7 @@ class Witness:
             case _:
                 pass
 
-    # -- elections -----------------------------------------------------------------------------------------------------
+    # -- elections ---------------------------------------------------------------------------------
 
     def _vote(self, term: int, voter: int, candidate: int) -> None:
         known = self._votes.setdefault((term, voter), candidate)
@@ -80,7 +88,7 @@ class Witness:
 
     def _voted(self, voter: int, term: int, candidate: int) -> None:
         if self._votes.get((term, voter)) == candidate:
-            return  # said again, as to a question that came twice: its log may have grown since
+            return  # a reply to a duplicate request; the voter's log may have grown since
         ask = self._asks.get((term, candidate))
         if ask is None:
             raise NotAllowed(f"member {voter} votes for {candidate}, which does not stand")
@@ -99,7 +107,7 @@ class Witness:
             self._leaders[term] = sender
         self._hold(self._leaders[term] == sender, sender, f"is a second leader of term {term}")
 
-    # -- the log -------------------------------------------------------------------------------------------------------
+    # -- the log -----------------------------------------------------------------------------------
 
     def _appended(self, sender: int, append: AppendEntries) -> None:
         self._leads(sender, append.term)
@@ -131,7 +139,7 @@ class Witness:
         log = self._entries.setdefault(term, {})
         leader = self._leaders.get(term)
         if leader is None:
-            # A leader's first own entry may be durable before its append has been seen.
+            # A leader's first entry may become durable before its append is seen.
             votes = [self._votes.get((term, node)) for node in range(self.members)]
             self._hold(votes.count(sender) >= self.majority, sender, "acknowledges to nobody")
             leader = self._leaders[term] = sender
@@ -144,7 +152,9 @@ class Witness:
         self._settle(term)
 
     def _settle(self, term: int) -> None:
-        """What a majority has acknowledged in this term, if its entry is of this term, is committed with what is below it."""
+        """Commit the highest entry that a majority acknowledged in this term, and all entries below
+        it, if that entry is from this term.
+        """
         matches = sorted(
             (self._acked.get((term, node), 0) for node in range(self.members)), reverse=True
         )

@@ -1,4 +1,6 @@
-"""Bounded exhaustive search: every state within a world's bound, nearest first, so that what breaks comes with a shortest trace."""
+"""Bounded exhaustive search of a specification's states. The search is breadth-first, so a
+violation comes with a shortest trace.
+"""
 
 from collections import deque
 from collections.abc import Hashable, Iterator
@@ -12,15 +14,15 @@ class Bounded(Protocol[State]):
     def start(self) -> State: ...
 
     def next(self, state: State) -> Iterator[tuple[str, State]]:
-        """(name of the action, state after it)."""
+        """Yield (action name, next state) for each possible transition."""
         ...
 
     def canonical(self, state: State) -> State:
-        """One name for states that differ only in who is called what."""
+        """Return one representative for all states that differ only by a renaming of validators."""
         ...
 
     def fault(self, state: State) -> str:
-        """What is wrong here; empty: nothing."""
+        """Describe the violation in this state, or return an empty string."""
         ...
 
 
@@ -32,7 +34,9 @@ class Found:
 
 
 def search(world: Bounded[State], states_max: int) -> Found:
-    """Raises past `states_max`: a search that was cut short has shown nothing."""
+    """Explore all reachable states. Raise an error beyond `states_max`, because an incomplete
+    search proves nothing.
+    """
     start = world.canonical(world.start())
     came: dict[State, tuple[State, str] | None] = {start: None}
     queue = deque([start])

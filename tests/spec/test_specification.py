@@ -1,4 +1,6 @@
-"""The specification alone: exhausted within its bound, and broken by each rule that is weakened (reliability: famous bugs)."""
+"""Tests that the specifications are safe within their bounds, and that weakening any rule (a
+well-known bug) breaks them.
+"""
 
 import pytest
 
@@ -55,7 +57,9 @@ def test_pbft_with_a_weaker_rule_commits_two_blocks_at_one_height(
 
 @pytest.mark.campaign
 def test_pbft_with_commits_of_two_views_in_one_certificate_commits_two_blocks() -> None:
-    """The shortest trace needs three views, and even the honest leaders of the last two."""
+    """The shortest counterexample needs three views, and works even if the last two leaders are
+    honest.
+    """
     world = pbft_spec.World(pbft_spec.CommitsOfTwoViewsAdd(), 3, 2, FIRST_LEADER_LIES)
     assert search(world, 500_000).broken != ""
 
@@ -71,7 +75,9 @@ FIGURE_8 = (
     "2 leads 2",
     "2 proposes 1 in 2",
 )
-"""Two leaders, two terms, an entry each at height 1, on their own disks. What may come of it, the search says."""
+"""The setup for figure 8 of the Raft paper: the leaders of two terms each have an entry at height 1
+on their own disk only.
+"""
 
 
 def test_raft_agrees_in_two_terms_and_two_entries() -> None:

@@ -1,4 +1,6 @@
-"""The witness accepts what the rules allow and nothing else: a statement at a time, and in a whole simulated world."""
+"""Tests that the conformance checker accepts exactly what the specification allows, for single
+statements and whole simulations.
+"""
 
 import pytest
 
@@ -54,7 +56,7 @@ def test_a_commit_needs_what_its_own_view_prepared() -> None:
 )
 def test_a_second_prepare_follows_the_first(second: Vote, why: str) -> None:
     witness = prepared()
-    say(witness, 0, vote(0, Phase.PREPARE))  # again
+    say(witness, 0, vote(0, Phase.PREPARE))  # a retransmission
     with pytest.raises(NotAllowed, match=why):
         say(witness, 0, second)
     say(witness, 0, vote(0, Phase.PREPARE, block=TWO))

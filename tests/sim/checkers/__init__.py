@@ -1,10 +1,12 @@
-"""What must hold after every step, whatever the weather. A checker knows nothing of how a node works inside: it reads frames,
-answers, durable records and certified ledgers, and recomputes the rest.
+"""Invariant checkers that run after every simulation step, under any faults.
+
+Checkers do not depend on a node's internals. They read frames, responses, durable records and
+certified ledgers, and recompute everything else.
 """
 
 
 class Violation(Exception):
-    """An invariant is broken. `invariant` is its short name, as the table of failures shows it."""
+    """An invariant violation. `invariant` is the short name shown in the table of failures."""
 
     def __init__(self, invariant: str, sentence: str) -> None:
         self.invariant = invariant

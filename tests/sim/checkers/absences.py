@@ -1,4 +1,6 @@
-"""A payment whose window is closed has a receipt of its own, or is proven absent: never both, never neither (I8, I11)."""
+"""Checks that a payment whose expiry window is closed has either a receipt or a non-inclusion
+proof, but never both (I8, I11).
+"""
 
 from collections.abc import Iterable
 
@@ -27,7 +29,9 @@ def check_absences(
     bodies: Bodies,
     raws: Iterable[bytes],
 ) -> int:
-    """Ask node `name` for the absence of each; how many were proven. Votes must be checked by the caller's means."""
+    """Request a non-inclusion proof for each transaction from node `name`, and return how many were
+    proven. The caller must provide the verification of votes.
+    """
     return sum(_proven(name, ledger, reader, model, bodies, raw) for raw in raws)
 
 
@@ -53,7 +57,8 @@ def _proven(
         if not ordered:
             hold(start_ms >= mark.oldest_ms, "I11", f"{name} has no proof of a closed window")
             return False
-        # The id may have been taken by another digest: then this one was ordered by its owner, and rejected.
+        # Another digest may have used the id. In that case this transaction was ordered for its
+        # owner and rejected.
         late = model.settled_ids.get(lost.account + lost.id, digest) != digest
         hold(own or late, "I8", f"{name} says of a payment that nobody ordered that it was ordered")
         return False

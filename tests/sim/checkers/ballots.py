@@ -1,8 +1,12 @@
-"""Watches what leaves each Raft member's network card (I1, I3, I4, I5): one vote per member and term, across restarts; one
-leader per term, with a majority behind it; nothing leaves before its record is durable beside the key; what is called
-committed, or countersigned, lies on the disks of a majority in that term, and is never another block afterwards.
+"""Checks the messages that each Raft validator sends (I1, I3, I4, I5).
 
-Sources: the thesis, figure 3.2 (election safety, leader completeness); `consensus/raft/DESIGN.md` for the guard's slots.
+- A validator votes once per term, even across restarts.
+- Each term has one leader, elected by a majority.
+- No message is sent before its double-sign guard record is durable.
+- A committed or countersigned block is on a majority of disks in that term, and is never replaced.
+
+Sources: the Raft thesis, figure 3.2 (election safety, leader completeness), and
+`consensus/raft/DESIGN.md` for the guard's slots.
 """
 
 from dataclasses import dataclass, field
@@ -29,38 +33,42 @@ from tallystick.network.wire.ids import NodeId
 from tests.sim.checkers import Violation, hold
 
 Entry = tuple[int, int, bytes]
-"""Term of its first proposal, height, link."""
+"""A log entry: the term in which it was first proposed, its height and its block hash."""
 
 
 @dataclass(slots=True)
 class Ballots:
-    """All that members have promised so far."""
+    """The votes and acknowledgements that Raft validators have sent so far."""
 
     members: int
     majority: int
     voted: dict[tuple[int, int], int] = field(default_factory=dict)
-    """(term, voter) → candidate."""
+    """Maps (term, voter) to the candidate."""
     leaders: dict[int, int] = field(default_factory=dict)
-    """Term → who led it."""
+    """Maps each term to its leader."""
     announced: dict[int, int] = field(default_factory=dict)
-    """Term → the highest height that its leader called committed."""
+    """Maps each term to the highest height that its leader announced as committed."""
     promised: dict[int, int] = field(default_factory=dict)
-    """Member → the highest term of its votes and acknowledgements."""
+    """Maps each validator to the highest term of its votes and acknowledgements."""
     holders: dict[Entry, set[int]] = field(default_factory=dict)
-    """On whose disks an entry once was, put there in its own term. Counted, never iterated."""
+    """The validators that persisted each entry in the entry's own term. The sets are only counted,
+    never iterated.
+    """
     countersigned: dict[int, bytes] = field(default_factory=dict)
-    """Height → the link that somebody countersigned."""
+    """Maps each height to the block hash that was countersigned."""
     _kept: dict[int, dict[int, Slot]] = field(default_factory=dict)
-    """Member → height → the entry that its last durable record names."""
+    """The entries in each validator's last durable record, by height."""
     view_changes: int = 0
-    """Terms in which somebody stood."""
+    """The number of terms that had a candidate."""
     epoch: int = 0
-    """Whose terms these are. A guard that has gone on to a later epoch says nothing of this one any more."""
+    """The epoch of these terms. A guard that has advanced to a later epoch no longer has
+    information about this one.
+    """
 
-    # -- disks ---------------------------------------------------------------------------------------------------------
+    # -- disks -------------------------------------------------------------------------------------
 
     def written(self, signer: int, record: bytes) -> None:
-        """A guard record has become durable."""
+        """Register a double-sign guard record that has become durable."""
         kept = self._kept.setdefault(signer, {})
         for slot in GUARD_RECORD.decode(record).slots:
             if slot.kind == PREPARE and kept.get(slot.height) != slot:
@@ -69,11 +77,13 @@ class Ballots:
                 self.holders.setdefault(entry, set()).add(signer)
 
     def restarted(self, signer: int, durable: bytes | None) -> None:
-        """An entry whose record was durable counts, though the crash came before anybody heard of it."""
+        """Count the entries of a restarted validator's durable record, even if it crashed before
+        announcing them.
+        """
         if durable is not None:
             self.written(signer, durable)
 
-    # -- what leaves ---------------------------------------------------------------------------------------------------
+    # -- outgoing messages -------------------------------------------------------------------------
 
     def leaves(
         self,
@@ -83,7 +93,7 @@ class Ballots:
         durable: bytes | None,
         final_links: dict[int, bytes],
     ) -> None:
-        """A frame of a member is put on the wire. `durable`: the record beside its key at this moment."""
+        """Check a frame that a validator sends. `durable` is its current durable guard record."""
         if frame[0] != Channel.CONSENSUS:
             return
         message = MESSAGE.decode(frame[1:])
@@ -146,7 +156,9 @@ class Ballots:
             )
 
     def _is_held(self, height: int, term: int) -> bool:
-        """Whether a majority has put an entry at this height in its own term, this one or an earlier one."""
+        """Return whether a majority persisted an entry at `height` in the entry's own term, which
+        is `term` or earlier.
+        """
         return any(
             len(signers) >= self.majority
             for (entry_term, entry_height, _), signers in self.holders.items()
@@ -180,17 +192,19 @@ class Ballots:
         raise Violation("I5", f"{name} left before its guard record was durable")
 
     def _taken_again(self, said: Countersignature) -> bool:
-        """A closing block may be committed in one term and countersigned in a later one, whose leader took it again."""
+        """Return whether a later leader adopted this closing block. Such a block may be committed
+        in one term and countersigned in a later one.
+        """
         return any(
             len(signers) >= self.majority
             for (term, height, link), signers in self.holders.items()
             if term < said.term and (height, link) == (said.height, said.link)
         )
 
-    # -- at the end ----------------------------------------------------------------------------------------------------
+    # -- final checks ------------------------------------------------------------------------------
 
     def nothing_lost(self, final: dict[int, bytes]) -> None:
-        """What was countersigned is final, as it was."""
+        """Check that no countersigned block differs from the final block at its height."""
         for height, link in self.countersigned.items():
             hold(final.get(height, link) == link, "I3", f"a committed block at {height} was lost")
 

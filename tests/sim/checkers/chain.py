@@ -1,8 +1,12 @@
-"""One chain, recomputed by a plain model that shares no code with the contracts (I2, I4, I6, I7, I8).
+"""Checks the ledger against a simple model that shares no code with the contracts (I2, I4, I6, I7,
+I8).
 
-Agreement: one link per height over all honest nodes, and the same state root. Durability: what was durable once is there after
-a restart. Conservation: money is what was issued, and every balance is what the settled payments make it. Exactly once: a
-digest is consumed once by its owner, a body once at all, an (account, id) settles once in the time that it is reserved.
+- Agreement: all honest nodes have the same block hash and state root at each height.
+- Durability: durable data survives a restart.
+- Conservation: the total of money equals what was issued, and each balance follows from the settled
+  payments.
+- Exactly once: a digest is consumed once by its owner, a transaction body is consumed once, and an
+  (account, id) pair settles once while it is reserved.
 """
 
 from collections.abc import Callable
@@ -31,26 +35,26 @@ class OnOutcome(Protocol):
 
 @dataclass(slots=True)
 class Model:
-    """Balances as the outcomes make them, from genesis on."""
+    """A model of the balances, computed from the outcomes since genesis."""
 
     balances: dict[tuple[bytes, str], int] = field(default_factory=dict)
     issued: dict[str, int] = field(default_factory=dict)
     reserved_ms: int = 0
-    """How long an id stays taken."""
+    """How long a used id stays reserved."""
     settled_ids: dict[bytes, bytes] = field(default_factory=dict)
-    """account ‖ id → digest that took it last."""
+    """Maps account ‖ id to the digest that last used it."""
     settled_ms: dict[bytes, int] = field(default_factory=dict)
-    """The same → when."""
+    """Maps account ‖ id to the time at which it was last used."""
     bodies: dict[bytes, tuple[int, int]] = field(default_factory=dict)
-    """Body id → (height, index)."""
+    """Maps each body id to its (height, index)."""
     places: dict[bytes, tuple[int, int]] = field(default_factory=dict)
-    """Digest consumed by its owner → (height, index)."""
+    """Maps each digest consumed by its owner to its (height, index)."""
     waiting: dict[bytes, Payment] = field(default_factory=dict)
-    """Digest → the payment, whose money lies aside."""
+    """Held payments, whose funds are reserved, by digest."""
     ended: dict[bytes, tuple[int, int]] = field(default_factory=dict)
-    """Digest of a payment that waited → place of its final outcome."""
+    """Maps the digest of each formerly held payment to the position of its final outcome."""
     refused: dict[bytes, int] = field(default_factory=dict)
-    """Body id of what took no id → its deadline."""
+    """The deadlines of transactions that did not use an id, by body id."""
 
     def apply(self, transaction: Transaction, raw: bytes, outcome: Outcome, time_ms: int) -> None:
         place, body = (outcome.height, outcome.index), body_id(raw)
@@ -81,7 +85,9 @@ class Model:
             self._add(transaction.account, transaction.asset, -transaction.amount_minor)
 
     def end(self, outcome: Outcome, time_ms: int) -> Payment:
-        """A payment of an earlier block ends: its money goes on, or back."""
+        """Apply the final outcome of a payment held in an earlier block: pay or return its reserved
+        funds.
+        """
         place = outcome.height, outcome.index
         waits = outcome.digest in self.waiting
         hold(waits and outcome.final, "I8", f"what does not wait ended, at {place}")
@@ -96,7 +102,9 @@ class Model:
         return payment
 
     def began_at(self, height: int, index: int) -> int | None:
-        """The block that ordered the payment which ended at this place; None if none did."""
+        """Return the height that ordered the held payment which ended at this position, or None if
+        none ended there.
+        """
         ended = (digest for digest, place in self.ended.items() if place == (height, index))
         return next((self.places[digest][0] for digest in ended), None)
 
@@ -123,12 +131,14 @@ class Model:
 
 @dataclass(slots=True)
 class Chain:
-    """The one history, as the first honest node to reach a height showed it."""
+    """The canonical chain, recorded from the first honest node to reach each height."""
 
     epochs: Epochs
-    """Who may sign a certificate."""
+    """The validators that may sign a quorum certificate in each epoch."""
     raw_of: Callable[[BodyId], bytes]
-    """A transaction by its body id, for blocks that an honest node shows first without it."""
+    """Looks up a transaction by body id, for blocks that are first seen without their
+    transactions.
+    """
     parameters: Parameters
     links: dict[int, bytes] = field(default_factory=dict)
     roots: dict[int, bytes] = field(default_factory=dict)
@@ -136,9 +146,9 @@ class Chain:
     model: Model = field(default_factory=Model)
     on_outcome: OnOutcome | None = None
     scores: Scores | None = None
-    """Where a service gives fraud scores."""
+    """The fraud score checker, if the run has a scoring service."""
     seen: dict[str, int] = field(default_factory=dict)
-    """Host → the height that it was checked at."""
+    """The height at which each host was last checked."""
     _touched: dict[int, set[tuple[bytes, str]]] = field(default_factory=dict)
 
     @property
@@ -146,7 +156,9 @@ class Chain:
         return max(self.links, default=0)
 
     def after_step(self, name: str, ledger: Ledger) -> bool:
-        """A node may have moved on: compare every new block with the one history. True if it did."""
+        """Compare a node's new blocks with the canonical chain. Return True if its height
+        changed.
+        """
         before = self.seen.get(name, 0)
         if ledger.height == before:
             return False
@@ -161,7 +173,9 @@ class Chain:
         return True
 
     def restarted(self, name: str, ledger: Ledger, durable: tuple[int, bytes]) -> None:
-        """What was durable before the crash is there after it."""
+        """Check that the blocks that were durable before a crash are still present after the
+        restart.
+        """
         height, link = durable
         hold(
             ledger.height >= height, "I3", f"{name} lost final blocks: {ledger.height} of {height}"
@@ -178,12 +192,14 @@ class Chain:
             )
 
     def installed(self, name: str, ledger: Ledger) -> None:
-        """A ledger that was not executed where it stands is the one history's, and remembers all that was ever ordered."""
+        """Check that a ledger that was installed rather than executed locally matches the canonical
+        chain and remembers every ordered transaction.
+        """
         self.seen[name] = min(ledger.height, self.height)
         self.after_step(name, ledger)
         height, store = ledger.height, ledger.store
         if not height:
-            return  # genesis: whoever was repaired without a disk begins there
+            return  # a node repaired without a disk starts from genesis
         hold(ledger.state.root == self.roots[height], "I6", f"{name} was given another state at {height}")  # fmt: skip
         for at in range(ledger.first, height + 1):
             link = store.get(schema.at_height(schema.LINK, at))
@@ -191,7 +207,7 @@ class Chain:
         for key, digest in self.model.settled_ids.items():
             reserved = self.model.settled_ms[key] + self.model.reserved_ms >= ledger.time_ms
             below = self.model.places[digest][0] <= height
-            if reserved:  # else it may be forgotten, or another's by now
+            if reserved:  # otherwise the id may have been forgotten or reused
                 taken = ledger.state.ids.taken_by(key)
                 hold(taken == (digest if below else None), "I8", f"{name} forgot who took an id, or invented it: {taken!r}")  # fmt: skip
         for body, until_ms in self.model.refused.items():
@@ -233,7 +249,11 @@ class Chain:
         self.epochs.certified(name, height, record)
 
     def _fits(self, height: int, transactions: list[Transaction]) -> None:
-        """What genesis allows one block (I15). A signature is 10 units of work, what each transaction touches 4; a block of one always fits."""
+        """Check a block against the genesis limits (I15).
+
+        A signature costs 10 units of work, and each transaction's state access costs 4. A block
+        with one transaction always fits.
+        """
         count, most = len(transactions), self.parameters
         hold(count <= most.block_transactions_max, "I15", f"block {height} has {count} transactions")  # fmt: skip
         work = sum(10 * len(each.witnesses) + 4 for each in transactions)
@@ -279,7 +299,7 @@ class Chain:
         )
 
     def _balances_agree(self, name: str, ledger: Ledger, before: int) -> None:
-        """The node's own records, where its ledger stands at the model's height."""
+        """Compare the node's account records with the model, if both are at the same height."""
         if ledger.height != self.height:
             return
         if self.scores is not None:

@@ -1,5 +1,7 @@
-"""What clients were told stays true (I3, I8): received or accepted ends on the ledger or past its deadline; a receipt that was
-handed out is in every later ledger, and every retry gets the same one.
+"""Checks that responses to clients remain true (I3, I8).
+
+A received or accepted transaction ends up on the ledger or passes its deadline. An issued receipt
+appears in every later ledger, and every retry returns the same receipt.
 """
 
 from dataclasses import dataclass, field
@@ -28,10 +30,10 @@ class Clients:
     bodies: Bodies
     chain: Chain
     admitted: dict[BodyId, str] = field(default_factory=dict)
-    """Body id → the best that an honest node, or f+1 signatures, said of it."""
+    """The strongest status that an honest node or f+1 signatures reported for each body id."""
     raws: dict[BodyId, bytes] = field(default_factory=dict)
     answers: dict[str, int] = field(default_factory=dict)
-    """How many of which answer: a run in which nothing settles proves little."""
+    """The count of each kind of response. A run in which nothing settles proves little."""
 
     def told(self, answers: tuple[Answer, ...], honest: bool) -> None:
         for answer in answers:
@@ -45,7 +47,9 @@ class Clients:
                 self._final(answer)
 
     def _accepted(self, answer: Answer) -> None:
-        """f+1 genuine signatures bind, whoever hands them on."""
+        """Check an acceptance. f+1 valid signatures are binding, regardless of which node relays
+        them.
+        """
         message = held_message(self.chain_id, 0, answer.batch)
         holders = {node for node, _ in answer.holders}
         genuine = all(
@@ -65,7 +69,9 @@ class Clients:
         self.admitted[answer.body_id] = "accepted"
 
     def _final(self, answer: Answer) -> None:
-        """The receipt's place is where the one history has this transaction."""
+        """Check that the receipt's position matches the transaction's position in the canonical
+        chain.
+        """
         model, place = self.chain.model, (answer.height, answer.index)
         own = model.bodies.get(answer.body_id)
         digest = self._digest(answer.body_id)
@@ -89,7 +95,9 @@ class Clients:
         return verdict.digest if isinstance(verdict, CheckedBody) else None
 
     def unresolved(self, time_ms: int) -> list[BodyId]:
-        """Admitted, not on the ledger (as itself or as its digest), and not past its deadline at `time_ms`."""
+        """Return the admitted transactions that are neither on the ledger (by body or by digest)
+        nor expired at `time_ms`.
+        """
         model = self.chain.model
         open_: list[BodyId] = []
         for body, state in self.admitted.items():
@@ -104,16 +112,16 @@ class Clients:
 
 @dataclass(slots=True)
 class Holders:
-    """What honest nodes signed that they hold on their disks."""
+    """Tracks the transactions for which honest nodes have signed storage acknowledgements."""
 
     bodies: Bodies
     model: Model
     batches: dict[bytes, tuple[BodyId, ...]] = field(default_factory=dict)
-    """Batch digest → body ids, from every `Forward` on the wire."""
+    """Maps each batch digest to its body ids, collected from every `Forward` message."""
     held: dict[NodeId, dict[BodyId, None]] = field(default_factory=dict)
 
     def leaves(self, node: NodeId, frame: bytes, honest: bool) -> None:
-        """A frame about bodies is put on the wire."""
+        """Inspect an outgoing frame on the transaction bodies channel."""
         try:
             message = BODY_MESSAGE.decode(frame[1:])
         except Refused:
@@ -128,7 +136,9 @@ class Holders:
             self.held.setdefault(node, {}).update(dict.fromkeys(known))
 
     def restarted(self, name: str, node: NodeId, store: MemoryStore, ledger: Ledger) -> None:
-        """After a restart: every transaction that this node signed for is on its disk, final, or past its deadline."""
+        """Check after a restart that every transaction that the node acknowledged is on its disk,
+        final, or expired.
+        """
         held = self.held.get(node)
         if not held:
             return
@@ -139,7 +149,7 @@ class Holders:
                 self._may_be_gone(name, body, ledger)
 
     def _may_be_gone(self, name: str, body: BodyId, ledger: Ledger) -> None:
-        """Nothing may be missing, unless it is final at this node, or past its deadline."""
+        """Check that a transaction missing from a node's disk is final at that node or expired."""
         verdict = self.bodies.verdict_of(body)
         if isinstance(verdict, BadBody):
             raise Violation("I3", f"{name} signed to hold what is {verdict.reason.code}")

@@ -1,8 +1,11 @@
-"""Who may vote in which epoch, recomputed from genesis and from the changes that settled (I1, I2, I5, I11; P18, P27).
+"""Recomputes each epoch's validator set from genesis and the settled changes, and checks blocks and
+votes against it (I1, I2, I5, I11; P18, P27).
 
-Shares no code with the contracts. Every block is of the epoch that the blocks below it make, and certified by a quorum of that
-epoch's members under their own keys; a block that settles a change is its epoch's last and names the next set. Nobody signs in an
-epoch that does not name him, nor in one that he has left behind; statements are compared within their epoch.
+This checker shares no code with the contracts. Each block must belong to the epoch that the
+preceding blocks determine, and be certified by a quorum of that epoch's validators with their own
+keys. A block that settles a change is the last of its epoch and names the next set. A validator
+must not sign in an epoch that excludes it or that it has left. Statements are compared within their
+epoch.
 """
 
 from collections.abc import Callable
@@ -47,7 +50,7 @@ Entries = dict[int, MemberEntry]
 
 
 class Epochs:
-    """The member sets of one run, by epoch."""
+    """The validator sets of one run, by epoch."""
 
     def __init__(self, genesis: Genesis, keys: VoteKeys) -> None:
         self._chain, self._lane = chain_of(genesis_hash(genesis)), genesis.lane
@@ -56,13 +59,13 @@ class Epochs:
         self.sets: list[Entries] = [{entry.id: entry for entry in genesis.members}]
         self.spares = {each.id: each.participant for each in genesis.spares}
         self.closed_at: list[int] = []
-        """Height of the last block of each epoch that is over."""
+        """The height of the last block of each closed epoch."""
         self.answered: dict[bytes, Status] = {}
-        """Id of a change of members → what became of it."""
+        """The outcome of each validator set change, by transaction id."""
 
     @property
     def crashes_only(self) -> bool:
-        """Raft."""
+        """Whether the network tolerates only crash faults (Raft)."""
         return not self._byzantine
 
     @property
@@ -74,7 +77,9 @@ class Epochs:
         return self.sets[-1]
 
     def ids(self, epoch: int) -> tuple[int, ...]:
-        """Ascending; a violation if no block has opened this epoch."""
+        """Return the epoch's validator ids in ascending order. Raise `Violation` if the epoch has
+        not begun.
+        """
         hold(epoch <= self.epoch, "P27", f"somebody speaks in epoch {epoch}, and {self.epoch} is the last")  # fmt: skip
         return tuple(sorted(self.sets[epoch]))
 
@@ -87,16 +92,18 @@ class Epochs:
         return faults_of(count) if self._byzantine else crashes_of(count)
 
     def bind(self, holders: AbstractSet[int]) -> bool:
-        """Whether so many members of some epoch hold a transaction that one of them is not faulty."""
+        """Return whether `holders` includes more than f validators of some epoch, so that at least
+        one is not faulty.
+        """
         return any(
             len(holders & self.sets[epoch].keys()) > self.faults(epoch)
             for epoch in range(len(self.sets))
         )
 
-    # -- blocks, in order ----------------------------------------------------------------------------------------------
+    # -- blocks, in order --------------------------------------------------------------------------
 
     def certified(self, name: str, height: int, record: BlockRecord) -> None:
-        """The first honest node to have this block shows why it is final."""
+        """Verify the quorum certificate of the first honest node to have this block."""
         epoch, certificate = self.epoch, record.certificate
         hold(
             record.header.epoch == certificate.epoch == epoch,
@@ -123,7 +130,7 @@ class Epochs:
     def played(
         self, height: int, record: BlockRecord, played: list[tuple[Transaction, Outcome]]
     ) -> None:
-        """What a block's transactions have made of the members."""
+        """Apply a block's validator set changes."""
         settled = []
         for transaction, outcome in played:
             if isinstance(transaction, ActivateSpare | ChangeMembers):
@@ -161,13 +168,13 @@ T = TypeVar("T", Votes, Ballots)
 
 @dataclass(slots=True)
 class ByEpoch(Generic[T]):
-    """What `Votes` or `Ballots` is for one epoch, for each of a run."""
+    """Keeps one `Votes` or `Ballots` checker for each epoch of a run."""
 
     epochs: Epochs
     make: Callable[[int], T]
     seen: dict[int, T] = field(default_factory=dict)
     latest: dict[int, int] = field(default_factory=dict)
-    """Member → the highest epoch in which it has promised anything."""
+    """The highest epoch in which each validator has made a binding statement."""
 
     def of(self, epoch: int) -> T:
         if epoch not in self.seen:
@@ -189,7 +196,9 @@ class ByEpoch(Generic[T]):
         self.of(epoch).leaves(signer, to, frame, durable, final)
 
     def _said(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
-        """The message's epoch, whether it is said as a member of it, and whether it binds its sender."""
+        """Return the message's epoch, whether it was sent as a validator of that epoch, and whether
+        it binds its sender.
+        """
         raise NotImplementedError
 
     def written(self, signer: int, record: bytes) -> None:
@@ -205,7 +214,7 @@ class ByEpoch(Generic[T]):
 
 
 class VotesByEpoch(ByEpoch[Votes]):
-    """PBFT's."""
+    """Checks PBFT votes, epoch by epoch."""
 
     def __init__(self, epochs: Epochs) -> None:
         super().__init__(epochs, self._one)
@@ -221,12 +230,12 @@ class VotesByEpoch(ByEpoch[Votes]):
 
 
 class BallotsByEpoch(ByEpoch[Ballots]):
-    """Raft's."""
+    """Checks Raft votes, epoch by epoch."""
 
     def __init__(self, epochs: Epochs) -> None:
         super().__init__(epochs, self._one)
         self.again = 0
-        """Closing blocks that a later leader took again."""
+        """The number of closing blocks that a later leader adopted."""
 
     def _one(self, epoch: int) -> Ballots:
         ids = self.epochs.ids(epoch)
@@ -239,7 +248,8 @@ class BallotsByEpoch(ByEpoch[Ballots]):
         speaks = isinstance(
             message, RequestVote | RequestVoteReply | AppendEntries | AppendAck | Countersignature
         )
-        # A trial promises nothing, so it may leave before the turn of its epoch is durable, and a crash takes both back.
+        # A pre-vote is not binding. It may be sent before the epoch change is durable, and a crash
+        # undoes both.
         pre_vote = isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote
         refused = isinstance(message, RequestVoteReply) and not message.granted
         return raft_epoch_of(message), speaks, speaks and not pre_vote and not refused

@@ -1,9 +1,12 @@
-"""What clients lived through is strictly serialisable (I9): the ledger's order of height and index explains every answer, and
-never puts a payment before one whose final answer its client had heard before the payment was sent.
+"""Checks that the history observed by clients is strictly serialisable (I9).
 
-The order is known, so one pass is enough (`tests.sim.histories` searches where it is not). That the outcomes are what this
-order makes of them is `chain`'s business. Reads are certified prefixes: each shows what the payments up to the height that it
-names make, and a node never shows less than it has told a client already.
+The ledger's order (height, index) must explain every response. It must never place a payment before
+another whose final response arrived before the payment was sent. Because the order is known, one
+pass is enough; `tests.sim.histories` searches when it is not. `chain` checks that the outcomes
+follow from this order.
+
+Reads are certified prefixes. Each read reflects the payments up to the height that it reports, and
+a node never serves a lower height than it has already reported to a client.
 """
 
 from dataclasses import dataclass, field
@@ -19,38 +22,40 @@ from tests.sim.checkers.chain import Model
 from tests.sim.histories import REFUSED, Operation
 
 Place = tuple[int, int]
-"""Height, index."""
+"""A position in the ledger: (height, index)."""
 
 
 @dataclass(slots=True)
 class History:
     model: Model
     asked: dict[BodyId, int] = field(default_factory=dict)
-    """When a client first sent it: a count that grows with every event of the run."""
+    """When a client first sent each transaction, measured by the run's event counter."""
     answered: dict[BodyId, int] = field(default_factory=dict)
-    """When a client first heard from an honest node that it is final."""
+    """When an honest node first reported each transaction to a client as final."""
     told: dict[str, int] = field(default_factory=dict)
-    """Host → the greatest height that it sent a client to."""
+    """The highest height that each host has reported to a client."""
     calls: dict[Place, tuple[tuple[object, ...], str]] = field(default_factory=dict)
-    """What was asked at each place, and the outcome."""
+    """The operation and the outcome at each position."""
     final_at: dict[Place, int] = field(default_factory=dict)
-    """When the first honest node had it: whoever asked there was told."""
+    """When each position first became final at an honest node, which could report it from then
+    on.
+    """
     reads: int = 0
     confirmed: int = 0
-    """Reads that a quorum has confirmed."""
+    """The number of reads confirmed by a quorum."""
     greatest: int = 0
-    """The greatest height that any honest host has sent a client to."""
+    """The highest height that any honest host has reported to a client."""
     _shown: dict[tuple[bytes, str], list[tuple[int, int]]] = field(default_factory=dict)
-    """(account, asset) → its balance after each height that changed it."""
+    """Maps (account, asset) to its balance after each height that changed it."""
 
-    # -- while it goes on ----------------------------------------------------------------------------------------------
+    # -- during the run ----------------------------------------------------------------------------
 
     def sent(self, bodies: tuple[BodyId, ...], moment: int) -> None:
         for body in bodies:
             self.asked.setdefault(body, moment)
 
     def heard(self, host: str, answers: tuple[Answer, ...], moment: int) -> None:
-        """An honest host's answers."""
+        """Record an honest host's responses."""
         for answer in answers:
             if answer.state == "final":
                 self.answered.setdefault(answer.body_id, moment)
@@ -60,7 +65,7 @@ class History:
     def on_outcome(
         self, height: int, transaction: Transaction, outcome: Outcome, moment: int
     ) -> None:
-        """The model has just played this transaction."""
+        """Record a transaction that the model has just applied."""
         self.final_at[height, outcome.index] = moment
         self.calls[height, outcome.index] = (_call(transaction), _answer(outcome))
         if not isinstance(transaction, Transfer | Issue | Payment):
@@ -74,11 +79,13 @@ class History:
 
     @property
     def known(self) -> list[tuple[bytes, str]]:
-        """Accounts and assets that were ever moved."""
+        """Return the (account, asset) pairs whose balance has ever changed."""
         return list(self._shown)
 
     def read(self, host: str, ledger: Ledger, account: bytes, asset: str) -> None:
-        """A client reads a balance at some node, which says its height with it."""
+        """Read a balance from a node as a client would, and check it against the height that the
+        node reports.
+        """
         self.reads += 1
         content = ledger.account(account)
         amount = 0 if content is None else content.balance(asset)
@@ -93,14 +100,18 @@ class History:
         hold(ledger.height >= least, "I9", f"{host} shows {ledger.height}, having told of {least}")
 
     def readable(self, host: str, height: int, began_at: int) -> None:
-        """A reader that asked for a quorum's word is served; `began_at`: `greatest` as he asked."""
+        """Check that a quorum read is not stale. `began_at` is the value of `greatest` when the
+        read was requested.
+        """
         self.confirmed += 1
         hold(height >= began_at, "I9", f"{host} serves a confirmed read at {height}, after clients knew of {began_at}")  # fmt: skip
 
-    # -- at the end ----------------------------------------------------------------------------------------------------
+    # -- final checks ------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """One pass in the ledger's order: nothing ended before something began that stands in front of it."""
+        """Check in one pass that no transaction is ordered after another that was sent only after
+        it had finished.
+        """
         latest, by = -1, (0, 0)
         for place, body in self._ordered():
             ended = self.answered.get(body)
@@ -113,13 +124,16 @@ class History:
                 latest, by = self.asked[body], place
 
     def _ordered(self) -> list[tuple[Place, BodyId]]:
-        """Clients' transactions by place."""
+        """Return the clients' transactions in ledger order."""
         bodies = self.model.bodies
         return sorted((bodies[body], body) for body in self.asked if body in bodies)
 
     def operations(self, asset: str) -> list[Operation]:
-        """What moved one asset as a general history, for the search that does not know the order. It ended when the first
-        honest node could have told of it."""
+        """Return one asset's operations as input for the general search, which does not know their
+        order.
+
+        An operation ends when the first honest node could have reported it.
+        """
         return [
             Operation(self.asked[body], self.final_at[place], *self.calls[place])
             for place, body in self._ordered()

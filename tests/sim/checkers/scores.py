@@ -1,7 +1,8 @@
-"""Fraud scores, recomputed by a plain model that shares no code with the contracts (I10).
+"""Checks fraud score decisions against a simple model that shares no code with the contracts (I10).
 
-A payment is judged by what the approved service said of it earlier, while that counts, and by the rule that was decided in an earlier
-block. A score never rejects a payment. A statement stays in the state while it counts, and is gone once its window is closed.
+A payment is evaluated using the approved service's earlier attestation, if it is still valid, and
+the rule set in an earlier block. A score never rejects a payment. An attestation stays in the state
+while it is valid, and is removed once its expiry window closes.
 """
 
 from collections import Counter
@@ -28,22 +29,24 @@ NOT_JUDGED = frozenset(
 
 @dataclass(slots=True)
 class Scores:
-    """Who is approved, what he said, and the rule, which is the same for every tier."""
+    """A model of the approved scoring service, its attestations, and the score rule, which is the
+    same for every tier.
+    """
 
     service: AccountId
     rule: ScoreRule | None
-    """None: scores are off."""
+    """The score rule, or None if scoring is disabled."""
     people_minor: int
-    """Up to this amount a person may decide."""
+    """The largest amount that a reviewer may decide on."""
     said: dict[tuple[bytes, bytes], Attest] = field(default_factory=dict)
-    """(service, digest of the payment) → its statement."""
+    """Maps (service, payment digest) to the attestation."""
     seen: Counter[str] = field(default_factory=Counter)
-    """How often each case has happened."""
+    """How often each case has occurred."""
     _stored: set[tuple[bytes, bytes]] = field(default_factory=set)
-    """Those of `said` that may still be in the state."""
+    """The keys of `said` that may still be in the state."""
 
     def played(self, record: BlockRecord, played: Sequence[tuple[Transaction, Outcome]]) -> None:
-        """Check the outcomes of the next block's own transactions."""
+        """Check the outcomes of the transactions in the next block."""
         rule = self.rule
         for transaction, outcome in played:
             if outcome.reason in NOT_JUDGED:
@@ -56,7 +59,7 @@ class Scores:
                 self._changed(transaction)
 
     def stored(self, name: str, ledger: Ledger) -> None:
-        """Check which statements a ledger holds that stands at the last block played."""
+        """Check the attestations stored in a ledger that is at the last checked block."""
         for key in sorted(self._stored):
             until_ms, kept = self.said[key].valid_until_ms, ledger.state.record(attested_key(*key))
             if until_ms >= ledger.time_ms:
@@ -97,7 +100,7 @@ class Scores:
         hold(not (waits and outcome.status == Status.SETTLED), "I10", f"{place} passed against its score")  # fmt: skip
         kept = findings_on(record, outcome.index)
         if not kept:
-            return  # the block was first shown as an outline
+            return  # the block was first seen as an outline
         found = SHOWN_FINDINGS.decode(kept).findings
         observed = [each.observed for each in found if each.rule == R28]
         wanted = [] if rule is None else [SCORE_MAX + 1 if score is None else score]
@@ -108,7 +111,7 @@ class Scores:
             self.seen["waits without a score" if score is None else "waits for its score"] += 1
 
     def _score(self, digest: bytes, time_ms: int) -> int | None:
-        """Return the score that counts for a payment now, or None."""
+        """Return the payment's currently valid score, or None."""
         statement = self.said.get((self.service, digest))
         if statement is None:
             return None

@@ -1,7 +1,10 @@
-"""A machine that was set back, guard and database together, signs nothing new while enough peers know better (P17).
+"""Checks that a rolled-back machine signs nothing new while enough peers remember its later votes
+(P17).
 
-Held exactly to what the rollback check promises: if at the restore so many honest peers held a statement of its key above the
-restored guard that any q − 1 answers contain one of theirs, and they have run ever since, nothing new leaves its network card.
+The rollback restores the double-sign guard and the database together. This checker enforces exactly
+what the rollback check guarantees. Suppose that, at the restore, enough honest peers hold a
+statement newer than the restored guard that any q − 1 responses include one of them. As long as
+those peers keep running, the machine must send no new signature.
 """
 
 from collections.abc import Mapping
@@ -32,9 +35,13 @@ from tests.sim.hosts import Host
 class Restore:
     guard: bytes | None
     holders: dict[str, tuple[int, int]]
-    """Honest hosts that held something above the guard: the life in which they did, and the epoch it was in."""
+    """The honest hosts that held a statement newer than the guard, each with its incarnation and
+    epoch at that time.
+    """
     signed: frozenset[bytes]
-    """Its signatures that anybody held. It hears its own new view from others, and tells it on like any other."""
+    """The validator's signatures that any host held. It may receive its own NEW-VIEW from peers and
+    relay it like any other.
+    """
 
 
 @dataclass(slots=True)
@@ -42,26 +49,35 @@ class SetBack:
     epochs: Epochs
     restores: dict[str, Restore] = field(default_factory=dict)
     binding: int = 0
-    """Restores after which enough peers knew better."""
+    """The number of restores at which enough peers held newer statements."""
 
     def enough(self, epoch: int) -> int:
-        """Holders of whom any q − 1 of the others contain one."""
+        """Return how many peers must hold a statement for any q − 1 peers to include one of
+        them.
+        """
         return len(self.epochs.ids(epoch)) - self.epochs.quorum(epoch) + 1
 
     def binds(self, host: Host, guard: bytes | None, hosts: list[Host]) -> bool:
-        """Would enough peers know better, if `host` began with this guard now?"""
+        """Return whether enough peers would hold newer statements if `host` started with this guard
+        now.
+        """
         return len(_holders(host, guard, hosts)) >= self.enough(self.epochs.epoch)
 
     def restored(self, host: Host, guard: bytes | None, hosts: list[Host]) -> None:
-        """`host` has just begun with an older guard; `hosts`: all of the world's."""
+        """Record that `host` has restarted with an older guard. `hosts` lists all hosts in the
+        simulation.
+        """
         self.binding += self.binds(host, guard, hosts)
         signed = {each.said.signature for other in hosts for each in _held(other, host.node)[1]}
         self.restores[host.name] = Restore(guard, _holders(host, guard, hosts), frozenset(signed))
 
     def leaves(self, host: Host, frame: bytes, lives: Mapping[str, int]) -> bool:
-        """A frame of such a host is put on the wire, in whatever life: a crash before the answers changes nothing. `lives`: of
-        every host, now. False: Raft does not survive what comes now, and has not promised to, for peers that knew better have
-        been restarted."""
+        """Check a frame sent by a rolled-back host, even if the host crashed again before its peers
+        responded.
+
+        `lives` gives each host's current incarnation. Return False if the run has left Raft's
+        guarantees because the peers that held newer statements have restarted.
+        """
         restore = self.restores.get(host.name)
         if restore is None or frame[0] != Channel.CONSENSUS:
             return True
@@ -75,7 +91,9 @@ class SetBack:
         return not self.epochs.crashes_only
 
     def _pbft(self, host: Host, payload: bytes, restore: Restore) -> tuple[int, str] | None:
-        """A new signature: its epoch, and what it is."""
+        """Return the epoch and a description of the message's new signature, or None if it has
+        none.
+        """
         message = MESSAGE.decode(payload)
         epoch = epoch_of(message)
         if epoch is None or epoch > self.epochs.epoch:
@@ -86,12 +104,14 @@ class SetBack:
         if said is None or Guard(epoch, restore.guard).remembers(
             said.kind, View(said.view), Height(said.height), said.link
         ):
-            return None  # said again
+            return None  # a retransmission
         return epoch, f"{NAMES[said.kind]} in view {said.view}"
 
     @staticmethod
     def _raft(payload: bytes) -> tuple[int, str] | None:
-        """Before its peers have answered it says nothing at all, but what they ask and answer."""
+        """Return the epoch and a description of any Raft message other than the rollback check,
+        which is all that a node may send until its peers respond.
+        """
         message = RAFT_MESSAGE.decode(payload)
         if isinstance(message, SignedStatementsRequest | SignedStatementsReply):
             return None
@@ -108,16 +128,20 @@ def _holders(host: Host, guard: bytes | None, hosts: list[Host]) -> dict[str, tu
 
 
 def _knows_better(other: Host, signer: NodeId, guard: bytes | None) -> list[int]:
-    """The epoch in which this host holds something of the signer that its guard does not know; or nothing."""
+    """Return a list with the epoch in which `other` holds a statement by `signer` that `guard`
+    lacks, or an empty list.
+    """
     epoch, shown = _held(other, signer)
     if guard is not None and GUARD_RECORD.decode(guard).epoch > epoch:
-        return []  # it has not come so far, and knows nothing of that epoch
+        return []  # the peer has not reached that epoch
     remembered = Guard(epoch, guard)
     return [epoch] if any(not knows(remembered, epoch, each) for each in shown) else []
 
 
 def _held(other: Host, signer: NodeId) -> tuple[int, tuple[Statement, ...]]:
-    """The epoch in which this host is, and what it holds of the signer in it."""
+    """Return the host's current epoch and the statements by `signer` that it holds for that
+    epoch.
+    """
     engine = other.core._engine if isinstance(other.core, Replica) else None
     if isinstance(engine, Pbft):
         return engine._state.setup.epoch, signed_votes.held(engine._state, signer)

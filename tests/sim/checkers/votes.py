@@ -1,7 +1,8 @@
-"""Watches what leaves each honest node's network card: no two statements of one key conflict, ever, and none leaves before
-its record is durable beside the key (invariants I1, I5; "persist before send").
+"""Checks that honest PBFT nodes never send conflicting statements, and never send a statement
+before its guard record is durable (I1, I5; "persist before send").
 
-Every kind of statement is held to it, repeats too: whatever was said once may be said again, and nothing else.
+The check covers every kind of statement, including retransmissions. A node may repeat a statement
+but never contradict it.
 """
 
 from dataclasses import dataclass, field
@@ -52,22 +53,24 @@ class Statement:
 
 @dataclass(slots=True)
 class Votes:
-    """All statements that honest keys have made so far."""
+    """All statements that honest validators have signed so far."""
 
     members: int
     ids: tuple[int, ...] = ()
-    """Ascending; none named: 0 to members - 1."""
+    """The validator ids in ascending order. Defaults to 0 through `members` - 1."""
     epoch: int = 0
-    """Whose statements these are. A guard that has gone on to a later epoch says nothing of this one any more."""
+    """The epoch of these statements. A guard that has advanced to a later epoch no longer has
+    information about this one.
+    """
     said: dict[tuple[int, int, int, int], bytes] = field(default_factory=dict)
-    """(signer, kind, view, height) → link."""
+    """Maps (signer, kind, view, height) to the block hash."""
     left: dict[int, int] = field(default_factory=dict)
-    """Signer → the highest view that a VIEW-CHANGE of it named."""
+    """The highest view in each signer's VIEW-CHANGE messages."""
     chain: dict[tuple[int, int], tuple[int, bytes]] = field(default_factory=dict)
-    """(signer, view) → height and link of the last PREPARE."""
+    """Maps (signer, view) to the height and block hash of the last PREPARE."""
     view_changes: int = 0
     witness: Witness = field(init=False)
-    """Holds the statements of the first epoch to the specification."""
+    """Checks the first epoch's statements against the specification."""
 
     def __post_init__(self) -> None:
         self.ids = self.ids or tuple(range(self.members))
@@ -81,7 +84,9 @@ class Votes:
         durable: bytes | None,
         final_links: dict[int, bytes],
     ) -> None:
-        """A frame of an honest node is put on the wire. `durable`: the record beside its key at this moment."""
+        """Check a frame that an honest node sends. `durable` is its current durable guard
+        record.
+        """
         if frame[0] != Channel.CONSENSUS:
             return
         statement = self._statement(signer, frame[1:])
@@ -98,10 +103,14 @@ class Votes:
                 raise Violation("spec", str(error)) from error
 
     def written(self, signer: int, record: bytes) -> None:
-        """A guard record has become durable: `leaves` is told of it when something rests on it."""
+        """Ignore a newly durable guard record. `leaves` receives it when a message depends on
+        it.
+        """
 
     def restarted(self, signer: int, durable: bytes | None) -> None:
-        """A PREPARE whose record was durable counts, though the crash kept it from leaving."""
+        """Count a restarted validator's durable PREPARE, even if the crash prevented it from being
+        sent.
+        """
         record = None if durable is None else GUARD_RECORD.decode(durable)
         last = None if record is None else record.prepared
         if record is not None and last is not None:
@@ -135,7 +144,7 @@ class Votes:
             return None
         last = record.prepared
         if said.kind == PROPOSE and last is not None and last.view >= said.view:
-            return None  # restarted, it does not lead this view again
+            return None  # after a restart, it does not lead this view again
         for slot in record.slots:
             if slot.kind == said.kind and slot.height == said.height:
                 newer = slot.view > said.view
@@ -146,7 +155,7 @@ class Votes:
     def _stands_on_the_last(self, signer: int, said: Statement, final: dict[int, bytes]) -> None:
         last = self.chain.get((signer, said.view))
         if last is not None and last[0] >= said.height:
-            return  # said before, or the tip that is final already
+            return  # a repeat, or a tip that is already final
         if last is not None:
             on_final = final.get(said.height - 1) == said.parent
             hold(
@@ -158,7 +167,9 @@ class Votes:
 
 
 def statement_of(signer: int, payload: bytes, ids: tuple[int, ...]) -> Statement | None:
-    """What a message signs in its sender's name, if anything. `ids`: the epoch's members, ascending."""
+    """Return the statement that the sender signed in this message, or None. `ids` are the epoch's
+    validators in ascending order.
+    """
     message = MESSAGE.decode(payload)
     if isinstance(message, Vote):
         kind = PREPARE if message.phase == Phase.PREPARE else COMMIT
