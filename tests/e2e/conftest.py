@@ -1,4 +1,4 @@
-"""Real processes on loopback: a network for a whole module, ended when the module is done."""
+"""Fixtures for a network of real processes on loopback, shared by the tests of one module."""
 
 import os
 from collections import Counter
@@ -9,12 +9,14 @@ import pytest
 
 from localnet.network import FIRST_PORT, LocalNetwork
 
-if worker := os.environ.get("PYTEST_XDIST_WORKER", ""):  # so that two workers' networks never meet
+if worker := os.environ.get("PYTEST_XDIST_WORKER", ""):  # separate port range per worker
     os.environ[FIRST_PORT] = str(7_600 + 4_000 * int(worker.removeprefix("gw")))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the modules whose tests ask for the most time, so that no worker is left alone with one at the end."""
+    """Run the modules with the longest timeouts first, so that no worker is left with a slow one at
+    the end.
+    """
     here, asked_s = Path(__file__).parent, Counter[Path]()
     for item in items:
         if item.path.parent == here and (mark := item.get_closest_marker("timeout")):
@@ -24,7 +26,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
-    """Four members and the observer, ready."""
+    """A running network of four validators and an observer."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
     made = LocalNetwork.init(folder)
     try:

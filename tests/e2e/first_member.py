@@ -1,9 +1,10 @@
-"""Plays docs/operations/join-a-network.md on a system of its own: the commands of the page, in the order in which banks would type them.
+"""Runs the commands of docs/operations/join-a-network.md, in order, on a separate system.
 
-    python first_member.py CLONE install      the first step, which needs the way to the packages
-    python first_member.py CLONE              all others, with four other banks' nodes on the same machine
+    python first_member.py CLONE install    the first step, which needs the package mirrors
+    python first_member.py CLONE            all other steps, with four other banks' local nodes
 
-The package is installed from CLONE, every address is this machine's, and `systemctl` is tests/services/systemctl.py. Prints the seconds of each step.
+The package is installed from CLONE, all addresses are local, and `systemctl` is
+tests/services/systemctl.py. Prints the duration of each step in seconds.
 """
 
 import fcntl
@@ -23,13 +24,13 @@ PAGE = CLONE / "docs/operations/join-a-network.md"
 WORK = Path("/srv/banks")
 OTHERS = ("bank-a", "bank-b", "bank-c", "bank-d")
 
-os.environ["PATH"] = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"  # as root has it on Debian
+os.environ["PATH"] = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"  # root's PATH on Debian
 
 seconds: dict[str, float] = {}
 
 
 def step(name: str) -> str:
-    """The commands under a comment of the page."""
+    """Return the commands that follow the named HTML comment in the page."""
     found = re.findall(rf"<!-- {name} -->\n```sh\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
     assert len(found) == 1, name
     text = str(found[0])
@@ -38,7 +39,7 @@ def step(name: str) -> str:
 
 
 def typed(name: str, folder: Path, expects: int = 0) -> str:
-    """Run a step's commands as somebody types them, one after the other. `expects`: the exit code of the last."""
+    """Run a step's commands in order. `expects` is the expected exit code of the last command."""
     text = step(name)
     began = time.monotonic()
     done = subprocess.run(["sh", "-ec", text], cwd=folder, capture_output=True, text=True, check=False)  # fmt: skip
@@ -49,7 +50,7 @@ def typed(name: str, folder: Path, expects: int = 0) -> str:
 
 
 def others() -> "LocalNetwork":  # noqa: F821  # imported where it is installed
-    """Four banks' nodes that run, each with its configuration where the page says."""
+    """Start four banks' nodes, with their configuration files where the page expects them."""
     sys.path.insert(0, str(CLONE / "scripts"))
     from localnet.network import LocalNetwork
 
@@ -64,7 +65,7 @@ def others() -> "LocalNetwork":  # noqa: F821  # imported where it is installed
 
 
 def loopback() -> None:
-    """Switch this machine's own addresses on, in a network namespace that is new."""
+    """Bring up the loopback interface in a new network namespace."""
     up_and_running = 0x41
     with socket.socket() as any_socket:
         request = struct.pack("16sH22x", b"lo", up_and_running)
@@ -72,7 +73,7 @@ def loopback() -> None:
 
 
 def play() -> None:
-    """Everything after the installation."""
+    """Run all steps that follow the installation."""
     loopback()
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir()
@@ -82,7 +83,7 @@ def play() -> None:
         typed("new bank: make", WORK)
         shutil.copy("/etc/tallystick/bank-e/card.json", WORK)
         for name in OTHERS:
-            # The other banks' nodes run without a service: the signal is the same.
+            # The other banks' nodes do not run as services, so send them the same signal directly.
             text = step("member: add").replace("bank-a", name).splitlines()[0]
             subprocess.run(["sh", "-ec", text], cwd=WORK, check=True, stdout=subprocess.DEVNULL)
             network.running[name].process.send_signal(1)
@@ -91,7 +92,7 @@ def play() -> None:
         to_mend = [line for line in said if line.startswith("mend")]
         assert all(line.startswith("mend  clock: ") for line in to_mend), (
             to_mend
-        )  # no time server here
+        )  # there is no time server here
         typed("governor", WORK)
         config = "/etc/tallystick/bank-e/node.toml"
         end = time.monotonic() + 60

@@ -1,4 +1,4 @@
-"""A gateway beside real nodes, whose steps a test takes one at a time."""
+"""An ISO 20022 gateway connected to real nodes, which a test drives step by step."""
 
 import re
 import sqlite3
@@ -21,7 +21,7 @@ def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> s
 
 
 class Running:
-    """A hub whose steps the test takes."""
+    """A running gateway that the test drives step by step."""
 
     def __init__(self, hub: Hub, office: Path) -> None:
         self.hub, self.out = hub, office / "messages" / "out"
@@ -32,7 +32,9 @@ class Running:
         assert taken.bad is None
 
     async def work(self) -> list[str]:
-        """Look at each open message once. Returns status and reason of the answers that have appeared, and takes them away."""
+        """Process each open message once, then consume the new responses and return their statuses
+        and reasons.
+        """
         rows = await self.database.read(store.due, unix_ms() + 3_600_000, 500)
         await self.hub.working._answer(rows)
         await self.hub.working.say_open(rows)
@@ -65,6 +67,6 @@ async def received(net: RunningNetwork) -> int:
 
 
 async def pay_by_hand(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
-    """What the process did whose store is lost."""
+    """Make the payment directly, as a gateway process would have done before its store was lost."""
     async with net.wallet("bank-a") as bank:
         assert await bank.pay(net.account(to), "1.00", "EUR", id=payment_id("pacs.008", uetr))

@@ -1,8 +1,9 @@
-"""Cables between the members of a network of real processes, which a test can cut or slow in each direction.
+"""TCP relays between validator processes, which a test can cut or delay in either direction.
 
-Each member's configuration is pointed at a relay of its own for every peer, so a cut knows who speaks to whom. Bytes pass
-as they come (TLS is end to end). A cut holds back what is sent, as a network does that loses every packet: no reset, no end of
-stream; new connections open and hear nothing. Mended, the bytes come late. No privileges are needed for that.
+Each validator gets a separate relay for each peer, so a cut can target one pair. Bytes are
+forwarded unchanged, and TLS is end to end. A cut holds data back like total packet loss: there is
+no reset or end of stream, and new connections open but receive nothing. The data is delivered once
+the link is restored. No privileges are required.
 """
 
 import asyncio
@@ -21,24 +22,26 @@ CHUNK_BYTES = 64 * 1024
 
 @dataclass
 class Cable:
-    """What one member sends to another's port, and what comes back on the connections that it opened."""
+    """A relay for the connections that one validator opens to another, in both directions."""
 
     port: int
     target: int
     ends: tuple[str, str]
-    """(who dials, whom)."""
+    """The names of the connecting validator and its target."""
 
 
 @dataclass
 class Relays:
-    """All cables of a network, in a thread with a loop of its own. Use as a context manager, before the nodes start."""
+    """All relays of a network, on a separate thread and event loop. Enter the context before
+    starting the nodes.
+    """
 
     network: LocalNetwork
     cables: list[Cable] = field(default_factory=list)
     cut: set[tuple[str, str]] = field(default_factory=set)
-    """(from, to): bytes in this direction wait."""
+    """The (from, to) directions in which data is held back."""
     delay_s: float = 0.0
-    """Every chunk is this late, in both directions."""
+    """The delay added to every chunk, in both directions."""
 
     def __enter__(self) -> Self:
         self._lay()
@@ -55,13 +58,13 @@ class Relays:
         self._thread.join(10)
 
     def isolate(self, name: str) -> None:
-        """Nothing passes between this member and the others, either way."""
+        """Block all traffic between this validator and the others."""
         for other in self.network.members:
             if other != name:
                 self.cut |= {(name, other), (other, name)}
 
     def part(self, some: Iterable[str]) -> None:
-        """Nothing passes between these members and the others."""
+        """Partition these validators from the others."""
         side = set(some)
         others = set(self.network.members) - side
         self.cut |= {(a, b) for a in side for b in others} | {(b, a) for a in side for b in others}
@@ -69,13 +72,13 @@ class Relays:
     def mend(self) -> None:
         self.cut.clear()
 
-    # -- the cables ----------------------------------------------------------------------------------------------------
+    # Relay internals
 
     def _lay(self) -> None:
-        """Point every [[peers]] entry at a fresh port, and remember where it pointed."""
+        """Point every [[peers]] entry at a new relay port, and record its original target."""
         members = self.network.members
         own = int(str(self.network.entry(members[-1])["url"]).rpartition(":")[2])
-        base = free_ports(len(members) ** 2, first=own + 100)  # the nodes' own are free now, too
+        base = free_ports(len(members) ** 2, first=own + 100)  # skip the nodes' still unbound ports
         for at, name in enumerate(members):
             path: Path = self.network.folder_of(name) / "node.toml"
             parts = path.read_text().split("[[peers]]")
@@ -83,7 +86,7 @@ class Relays:
                 peer = re.search(r'name = "([^"]+)"', part)
                 port = re.search(r"port = (\d+)", part)
                 if peer is None or port is None or peer[1] not in members:
-                    continue  # an observer dials us
+                    continue  # observers connect to us
                 laid = base + at * len(members) + members.index(peer[1])
                 self.cables.append(Cable(laid, int(port[1]), (name, peer[1])))
                 parts[index] = part.replace(port[0], f"port = {laid}")

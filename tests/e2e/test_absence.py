@@ -1,4 +1,6 @@
-"""Four processes, one payment that never reached them: proven lost at a terminal, and proven again offline."""
+"""On a four-node network, the CLI proves that a lost payment was never ordered, and the proof
+verifies offline.
+"""
 
 import asyncio
 import subprocess
@@ -16,7 +18,9 @@ from tests.e2e.test_smoke import verify, wallet_of
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[LocalNetwork]:
-    """Its windows are short, so that a deadline can leave a busy machine time to order, and the proof still comes soon."""
+    """A network with short expiry windows, so that proofs arrive quickly even with generous
+    deadlines.
+    """
     made = LocalNetwork.init(tmp_path / "network", window_s=5)
     try:
         made.start_all()
@@ -30,7 +34,9 @@ def network(tmp_path: Path) -> Iterator[LocalNetwork]:
 async def test_a_payment_that_was_lost_on_the_way_is_proven_never_to_settle(
     network: LocalNetwork, tmp_path: Path
 ) -> None:
-    """Another payment of the same account, in the same window, was ordered: it stands beside the empty place."""
+    """Another payment from the same account was ordered in the same window, and is the neighbour in
+    the proof.
+    """
     async with wallet_of(network, "bank-a") as bank, wallet_of(network, "bank-b") as other:
         lost, ordered = (
             bank.sign(

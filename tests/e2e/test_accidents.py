@@ -1,4 +1,6 @@
-"""A short turn of `./scripts/accidents`: each kind of accident once, and nothing that was accepted is lost."""
+"""A short run of `./scripts/accidents` injects each kind of failure once and loses no accepted
+payment.
+"""
 
 from pathlib import Path
 

@@ -1,7 +1,9 @@
-"""20,000 transactions of a published synthetic graph through four real nodes: balances equal those added up from its files.
+"""Replays 20,000 transactions of a published synthetic graph on four real nodes and checks the
+balances.
 
-Amounts become integers by text. Opening balances are the graph's own; what an account lacks later is rejected by both, so the
-order matters: each account's payments are submitted in the file's order, in waves that wait for their receipts.
+Expected balances are computed from the graph's files, starting from its opening balances. Amounts
+are parsed from text into integers. Both the model and the ledger reject unfunded payments, so order
+matters. Each account's payments are submitted in file order, in waves that wait for their receipts.
 """
 
 import asyncio
@@ -23,7 +25,7 @@ WAVE = 500
 
 
 def minor(text: str) -> int:
-    """'123.45', '123.4' or '123' → hundredths, never through a float."""
+    """Convert '123.45', '123.4' or '123' to hundredths without using a float."""
     whole, _, cents = text.partition(".")
     return int(whole) * 100 + int(cents.ljust(2, "0")[:2] or "0")
 
@@ -38,7 +40,7 @@ def member(archive: tarfile.TarFile, name: str) -> Iterator[dict[str, str]]:
 
 @pytest.fixture(scope="module")
 def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, int]]]:
-    """(opening balance of each node, the first transactions), in minor units."""
+    """Return each graph node's opening balance and the first transactions, in minor units."""
     path = shared_vectors / "amlsim" / "20K_fanin200.tgz"
     if not path.is_file():
         pytest.skip(f"no transaction graph at {path}")
@@ -56,7 +58,9 @@ def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, in
 
 
 def waves(payments: list[tuple[str, str, int]]) -> Iterator[list[tuple[str, str, int]]]:
-    """Stretches of the file in which nobody both receives and pays: their order cannot matter."""
+    """Yield runs of payments in which no account both pays and receives, so their order does not
+    matter.
+    """
     wave: list[tuple[str, str, int]] = []
     paid: set[str] = set()
     received: set[str] = set()
@@ -76,7 +80,9 @@ def add_up(
     cap_minor: int,
     rolling_minor: int,
 ) -> tuple[dict[str, int], int]:
-    """The plain second opinion: (closing balance of each node, how many payments settled)."""
+    """Compute each account's closing balance and the number of settled payments with a simple
+    reference model.
+    """
     balances, sent, settled = dict(opening), dict.fromkeys(opening, 0), 0
     for payer, receiver, amount in payments:
         allowed = amount <= cap_minor and sent[payer] + amount <= rolling_minor
@@ -90,7 +96,7 @@ def add_up(
 
 
 class Ledger:
-    """The graph's nodes as accounts of four banks, one key for each bank."""
+    """Maps the graph's nodes to accounts at four banks, with one key per bank."""
 
     def __init__(self, network: LocalNetwork, names: list[str]) -> None:
         self.network = network
@@ -131,7 +137,7 @@ class Ledger:
         assert all(outcome.reason == 0 for outcomes in parts for outcome in outcomes)
 
     async def play(self, wave: list[tuple[str, str, int]]) -> int:
-        """Submit a wave, each payment at its bank's node; how many settled."""
+        """Submit each payment of a wave to its bank's node, and return the number that settled."""
         raws: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
         for payer, receiver, amount in wave:
             bank = self.bank_of[payer]
@@ -151,7 +157,9 @@ class Ledger:
         return sum(outcome.reason == 0 for result in results for outcome in result)
 
     async def balances(self) -> dict[str, int]:
-        """Every account's balance, asked of the four nodes in turn with the regulator's token."""
+        """Return every account's balance, read from the four nodes in turn with the regulator's
+        token.
+        """
         readers = [NodeClient.to(self.network, bank, "regulator") for bank in self.banks]
         found: dict[str, int] = {}
 
@@ -196,7 +204,7 @@ async def test_twenty_thousand_transactions_end_in_the_balances_that_plain_addit
 
 
 def test_amounts_with_one_decimal_are_tenths() -> None:
-    """The file writes 123.4 for 123.40: reading the text after the point as a number of hundredths would lose money."""
+    """The file writes 123.40 as 123.4. Reading the fraction as 4 hundredths would lose money."""
     assert [minor(text) for text in ("123.4", "123.40", "123.04", "123")] == [
         12_340,
         12_340,

@@ -1,4 +1,4 @@
-"""Two of three people pay from their company's account: by the command alone, each with a key of his own."""
+"""Two of three signers pay from a company account using only the CLI, each with their own key."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""The commands of the backup page, run as they are written, on books with a corrected payee."""
+"""The commands of the backup guide run as written, on a books database with a corrected payee."""
 
 import json
 import re

@@ -1,4 +1,6 @@
-"""The books follow a real network, whatever happens to their process: no gap, no double row, and every receipt verifies."""
+"""The books service indexes a real network across crashes, with no gaps, duplicate rows or invalid
+receipts.
+"""
 
 import asyncio
 import random
@@ -47,7 +49,7 @@ LIVES = 5
 
 
 def config_of(folder: Path) -> BooksConfig:
-    """The follower uses no other files."""
+    """Return a minimal configuration. The follower reads only the network file."""
     unused = folder / "network.json"
     return BooksConfig(
         network=folder / "network.json",
@@ -66,7 +68,7 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
 
 @contextmanager
 def follower(network: RunningNetwork, path: Path) -> Iterator[None]:
-    """Another process, which is killed at the end."""
+    """Run the follower in a separate process, and kill it on exit."""
     process = subprocess.Popen([sys.executable, "-c", FOLLOW, str(network.folder), str(path)])
     try:
         yield
@@ -87,7 +89,9 @@ async def reach(database: Database, wanted: int) -> None:
 
 
 async def pay(network: RunningNetwork, stop: asyncio.Event) -> tuple[int, int]:
-    """Pay until `stop` is set, ten at a time. How many payments settled, and the height of the last one."""
+    """Pay in batches of ten until `stop` is set. Return the number settled and the height of the
+    last payment.
+    """
     receiver, count, last = network.account("bank-b"), 0, 0
     async with network.wallet("bank-a") as bank:
         while not stop.is_set():
@@ -108,7 +112,7 @@ async def test_a_follower_that_is_killed_again_and_again_loses_nothing(
     for _ in range(LIVES):
         with follower(network, database.path):
             await reach(database, await database.read(height) + 1)
-            await asyncio.sleep(draw.uniform(0, 0.5))  # any moment will do
+            await asyncio.sleep(draw.uniform(0, 0.5))  # kill at a random moment
     stop.set()
     count, last = await paying
     with follower(network, database.path):

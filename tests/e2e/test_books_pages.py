@@ -1,7 +1,8 @@
-"""The books' pages in a real browser: for each role, by keyboard, on a phone, in the dark, without scripts, and while payments come in.
+"""Tests the books service's web pages in a real browser.
 
-Debian's Chromium, driven by Playwright, which may reach this machine alone. Accessibility is judged by axe-core, if `./scripts/setup --all` has
-installed it.
+Covers each role, keyboard use, phones, dark mode, disabled scripts and live payments. Playwright
+drives Debian's Chromium, which can reach only this machine. axe-core checks accessibility if
+`./scripts/setup --all` has installed it.
 """
 
 import re
@@ -54,7 +55,9 @@ def address(stage: PagesStage, path: str = "/") -> str:
 
 @contextmanager
 def signed_in(browser: Browser, stage: PagesStage, token: str, **how: Any) -> Iterator[Page]:
-    """A tab of somebody's browser. At its end nothing may have gone to another address, and the console is empty."""
+    """Yield a signed-in browser tab. On exit, assert that it contacted no other address and that
+    the console is empty.
+    """
     context = browser.new_context(**{"ignore_https_errors": True, "viewport": DESK} | how)
     tab = context.new_page()
     strange: list[str] = []
@@ -100,7 +103,7 @@ def paths_of(day: Everyday) -> list[str]:
 
 
 def faults(tab: Page) -> list[str]:
-    """What is wrong with a page for people who cannot see it, or not well."""
+    """Return the accessibility violations that axe-core finds on the page."""
     report = tab.evaluate(
         f"{AXE.read_text('utf-8')}; axe.run(document, {{resultTypes: ['violations']}})"
     )
@@ -128,7 +131,7 @@ def test_no_page_has_a_serious_fault_of_accessibility(
     found = []
     with signed_in(browser, stage, tokens[role], color_scheme=scheme) as tab:
         for path in paths_of(day):
-            if tab.request.get(address(stage, path)).ok:  # a customer may not see every payment
+            if tab.request.get(address(stage, path)).ok:  # customers see only some payments
                 tab.goto(address(stage, path))
                 tab.evaluate(
                     "document.querySelectorAll('details').forEach((each) => (each.open = true))"
@@ -140,7 +143,9 @@ def test_no_page_has_a_serious_fault_of_accessibility(
 def test_a_clerk_keeps_payees_on_a_phone(
     browser: Browser, stage: PagesStage, day: Everyday
 ) -> None:
-    """By keyboard: he adds one, finds him by his IBAN, and reads his name beside a payment."""
+    """Using the keyboard, the clerk adds a payee, finds it by IBAN, and sees its name next to a
+    payment.
+    """
     clerk = stage.token("submit read:own", day.carol.bank)
     with signed_in(browser, stage, clerk, viewport=PHONE) as tab:
         tab.goto(address(stage, "/payees"))
@@ -246,7 +251,7 @@ def test_a_page_whose_session_ends_becomes_the_sign_in_page_as_a_whole(
 def test_a_link_from_elsewhere_leads_to_the_page_itself(
     browser: Browser, stage: PagesStage
 ) -> None:
-    """Browsers hold back a strict cookie when a link of another site is followed."""
+    """Browsers withhold a SameSite=Strict cookie when following a link from another site."""
     with signed_in(browser, stage, stage.supervisor) as tab:
         mail = tab.context.new_page()
         mail.goto(f"data:text/html,<a href='{address(stage, '/payments?asset=USD')}'>look</a>")

@@ -1,6 +1,8 @@
-"""Somebody whose key lies in a browser wallet pays on a page of the books; the key never leaves the wallet.
+"""A customer pays on a books service page with a browser wallet, and the key never leaves the
+wallet.
 
-The wallet's side is played with eth-account behind `window.ethereum`, in a real browser, against a real network.
+The wallet is simulated with eth-account behind `window.ethereum`, in a real browser, against a real
+network.
 """
 
 import json
@@ -31,7 +33,7 @@ window.ethereum = {
 
 
 class BrowserWallet:
-    """What a wallet in a browser does when a page asks, as its maker's documentation says."""
+    """Simulates a browser wallet's responses to a page, following the vendor's documentation."""
 
     def __init__(self, secret, chain):
         self.account = Account.from_key(secret)
@@ -54,7 +56,7 @@ class BrowserWallet:
 
 
 def sign_and_pay(tab):
-    """Press the button once the page's script has found the wallet, and wait for the payment's page."""
+    """Click the pay button once the page has detected the wallet, and wait for the payment page."""
     expect(tab.locator("#said")).to_be_empty()
     tab.click("text=Sign and pay")
     tab.wait_for_url("**/payments/*")

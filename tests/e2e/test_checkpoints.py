@@ -1,4 +1,6 @@
-"""Four real nodes of either engine: every one has the checkpoint, all say the same, and three go on making them."""
+"""Under either engine, four real nodes agree on each checkpoint, and three are enough to keep
+producing them.
+"""
 
 import json
 import time
@@ -27,7 +29,7 @@ ENGINES: tuple[EngineName, ...] = ("pbft", "raft")
 
 @pytest.fixture(scope="module")
 def networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, RunningNetwork]]:
-    """Side by side, since both do little but wait for their checkpoints."""
+    """One network per engine. They run concurrently because they mostly wait for checkpoints."""
     with ExitStack() as running:
         yield {
             engine: running.enter_context(
@@ -45,7 +47,9 @@ def client(network: RunningNetwork, name: str) -> NodeClient:
 
 
 def newest(network: RunningNetwork, name: str, above: int) -> CheckpointDocument:
-    """The newest checkpoint of this node, once it is above a height. Block time brings one every ten seconds."""
+    """Wait for this node's latest checkpoint to exceed height `above`, and return it. One is made
+    every ten seconds of block time.
+    """
     until = time.monotonic() + 120
     while time.monotonic() < until:
         try:

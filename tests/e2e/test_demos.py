@@ -1,4 +1,4 @@
-"""Every demo ends well, under either engine, and leaves nothing running."""
+"""Every demo succeeds under both engines and leaves no process running."""
 
 import json
 import subprocess

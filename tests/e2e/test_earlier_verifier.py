@@ -1,4 +1,6 @@
-"""The verifier of an earlier release reads what it knows as today's does, and refuses what it does not know. It misreads nothing."""
+"""An earlier release's verifier agrees with the current one on formats that it knows, and refuses
+all others.
+"""
 
 import json
 import subprocess
@@ -27,7 +29,7 @@ for case in asked["receipts"]:
     else:
         print("VERIFIED" if verdict.ok else verdict.failed.name)
 """
-"""For each receipt one line: the code of a refusal, the step that fails, or VERIFIED."""
+"""Script that prints one line per receipt: the refusal code, the failing step, or VERIFIED."""
 
 
 def expected(case: dict[str, Any]) -> str:

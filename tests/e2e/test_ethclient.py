@@ -1,5 +1,8 @@
-"""Go programs read the ledger with go-ethereum's own ethclient, which checks more than other clients: that a block's roots fit its transactions, and
-that numbers have no leading zeros."""
+"""Go programs can read the ledger with go-ethereum's ethclient.
+
+It is stricter than other clients: a block's roots must match its transactions, and numbers must
+have no leading zeros.
+"""
 
 import os
 import shutil
@@ -16,14 +19,14 @@ from tests.books.process import BooksProcess, ended, started
 
 PROGRAM = Path(__file__).resolve().parent / "ethclient"
 BUILD_S = 900
-"""Compiling go-ethereum for the first time takes some minutes; Go keeps it."""
+"""The first go-ethereum build takes several minutes. Go caches the result."""
 
 pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(BUILD_S + 300)]
 
 
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The compiled program. Skips without Go, and where Go cannot get its packages."""
+    """The compiled Go program. Skips if Go is missing or cannot download its packages."""
     if shutil.which("go") is None:
         pytest.skip("there is no Go here")
     program = tmp_path_factory.mktemp("go") / "reader"
@@ -54,10 +57,10 @@ def test_every_block_transaction_receipt_and_log_is_read(
         network.fund(network.account("bank-a"), "100.00")
         with network.blocking_wallet("bank-a") as bank:
             bank.pay(network.account("bank-b"), "12.50", "USD")
-            bank.pay(network.account("bank-b"), "99.00", "USD")  # more than there is
+            bank.pay(network.account("bank-b"), "99.00", "USD")  # exceeds the balance
             while True:
                 with suppress(NotTaken):
-                    bank.history(limit=1)  # answered once the books know both
+                    bank.history(limit=1)  # returns once both are indexed
                     break
         config, port = str(books.config), free_base_port(1)
         door = started("web3", "run", "--config", config, "--port", str(port), "--json")

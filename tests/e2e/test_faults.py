@@ -1,9 +1,8 @@
-"""Real processes under what a data centre does to them: stopped, cut off, slowed, out of disk.
+"""Injects data centre faults into real processes: pauses, partitions, latency and full disks.
 
-A client loses nothing that was accepted, and everybody comes to one state when the fault is over, without help.
-
-These tests show that signals, sockets and file systems lead to the expected events. They assert no
-recovery time: `tests/sim/test_recovery.py` bounds that in virtual time.
+No accepted payment is lost, and all nodes converge without intervention after the fault ends. These
+tests show that signals, sockets and file systems produce the expected events. They assert no
+recovery time; `tests/sim/test_recovery.py` limits that in virtual time.
 """
 
 import asyncio
@@ -29,7 +28,7 @@ HANG_S = 45
 
 
 class Payers:
-    """All banks pay while the block runs."""
+    """Context manager that keeps the banks paying in the background."""
 
     def __init__(self, town: Town, banks: list[str] | None = None) -> None:
         self._town, self._banks = town, banks or town.banks
@@ -64,7 +63,7 @@ def without(network: LocalNetwork, absent: str) -> list[str]:
 
 @pytest.fixture
 def cabled(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[tuple[LocalNetwork, Relays]]:
-    """Four members whose cables the test holds."""
+    """A network of four validators whose links go through relays that the test controls."""
     network = LocalNetwork.init(tmp_path / "network", engine=request.param)
     with Relays(network) as relays:
         try:
@@ -161,7 +160,7 @@ async def test_a_slow_network_settles(
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of twelve megabytes, which only root may make."""
+    """A 12 MB file system. Mounting it requires root."""
     mount = tmp_path / "small"
     mount.mkdir()
     if os.geteuid() != 0 or shutil.which("mount") is None:

@@ -1,7 +1,8 @@
-"""On a bare Debian, old stable and stable, the README's first command sets up what it needs, and a network settles.
+"""On a minimal Debian oldstable and stable, the README's first command installs everything and
+settles payments.
 
-Each system is made by debootstrap from the mirror that apt uses here, and lives in a folder until the test is over. Its processes and
-mounts have namespaces of their own, which end with the command that made them.
+debootstrap builds each system in a temporary directory, from the mirror that apt uses on this
+machine. Each command runs in its own process and mount namespaces, which end with it.
 """
 
 import json
@@ -16,7 +17,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 SYSTEMS = {"bookworm": "3.11", "trixie": "3.13"}
-"""Debian's name for a release, and the Python that it has."""
+"""Maps Debian release names to their Python versions."""
 CLONE = Path("srv/tallystick")
 SECONDS_MAX = 1200
 AUTHORITIES = "etc/packages.crt"
@@ -26,18 +27,20 @@ FROM_HERE = {
     "/etc/pip.conf": "etc/pip.conf",
     os.environ.get("PIP_CERT", "/etc/ssl/certs/ca-certificates.crt"): AUTHORITIES,
 }
-"""How this machine reaches its packages, and where that stands in the new system."""
+"""This machine's package access settings, and their paths in the new system."""
 PASSED_ON = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL", "PIP_PROXY")
 ENTER = """
 mount --bind "$0" "$0" && cd "$0" && mount -t proc proc proc && mount -t tmpfs tmpfs dev/shm && pivot_root . . && umount -l . && exec "$@"
 """
-"""The folder becomes the root of a mount namespace. After a mere chroot, services could have no user namespaces."""
+"""Makes the directory the root of a mount namespace. With a plain chroot, services could not create
+user namespaces.
+"""
 
 pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(2 * SECONDS_MAX)]
 
 
 def mirror() -> str:
-    """Where apt gets this system's own packages; skips where there is no such place."""
+    """Return the apt mirror for this system's own packages, or skip the test if there is none."""
     if os.geteuid() != 0:
         pytest.skip("only root can make a system in a folder")
     for program in ("debootstrap", "unshare", "apt-get", "git"):
@@ -56,7 +59,9 @@ def mirror() -> str:
 
 
 def made(release: str, folder: Path, place: str) -> str:
-    """A minimal system with this checkout in it. Returns why there is none, where that is no fault of ours."""
+    """Build a minimal system that contains this checkout. Return the reason if the environment
+    prevents it.
+    """
     command = ["debootstrap", "--variant=minbase", release, str(folder), place]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     said = done.stdout + done.stderr
@@ -76,7 +81,9 @@ def made(release: str, folder: Path, place: str) -> str:
 
 
 def inside(folder: Path, command: str) -> subprocess.CompletedProcess[str]:
-    """Run a shell's line in the clone in there, as root with nothing of our environment but the way to the packages."""
+    """Run a shell command as root in the system's clone, passing on only the package access
+    settings.
+    """
     enter = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", ENTER]
     settings = [f"{name}={os.environ[name]}" for name in PASSED_ON if name in os.environ]
     plain = ["HOME=/root", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"]
@@ -94,7 +101,7 @@ def inside(folder: Path, command: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def systems(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Path]]:
-    """Both systems, set up side by side."""
+    """Both Debian systems, set up in parallel."""
     place, folder = mirror(), tmp_path_factory.mktemp("systems")
     try:
         with ThreadPoolExecutor() as pool:
@@ -123,13 +130,15 @@ SERVER = """
 printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d && apt-get update && apt-get install -y systemd &&
 install -m 755 tests/services/systemctl.py /usr/local/bin/systemctl && install -m 755 tests/services/systemctl.py /usr/local/bin/journalctl
 """
-"""A machine has systemd, and here nothing that is installed may start."""
+"""Provides systemd as on a real machine, and prevents installed packages from starting services."""
 
 
 def test_the_first_page_for_operators_makes_a_bare_machine_a_member(
     systems: dict[str, Path],
 ) -> None:
-    """On the newer system, where the database is compiled. `tests/services/test_installing.py` plays all but the installation."""
+    """Runs on the newer system, where the database binding is compiled.
+    `tests/services/test_installing.py` covers everything except the installation.
+    """
     system = systems["trixie"]
     play = f"tests/e2e/first_member.py /{CLONE}"
     for command in (
@@ -142,6 +151,6 @@ def test_the_first_page_for_operators_makes_a_bare_machine_a_member(
 
 
 def test_a_ledger_is_kept_by_the_database_that_was_compiled(systems: dict[str, Path]) -> None:
-    """On Debian 13 it is the distribution's LevelDB, and not the one of plyvel's wheels."""
+    """Debian 13 uses the distribution's LevelDB instead of the one in plyvel's wheels."""
     tested = inside(systems["trixie"], ".venv/bin/python -m pytest -q tests/unit/node/storage")
     assert tested.returncode == 0, tested.stdout + tested.stderr

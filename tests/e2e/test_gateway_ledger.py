@@ -1,4 +1,4 @@
-"""The gateway follows the ledger as it is now: holds, refunds, keys, assets and tokens."""
+"""The gateway tracks the ledger's current state: holds, refunds, keys, assets and tokens."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ RETURN, RECALL = "pacs.004.001.09", "camt.056.001.08"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """At level 3, where a payment of a bank above 100.00 EUR needs a review."""
+    """A network at protocol level 3, where a bank's payment above 100.00 EUR requires review."""
     folder = tmp_path_factory.mktemp("gateway") / "network"
     with running_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         network.start_books()
@@ -69,7 +69,7 @@ def office(net: RunningNetwork, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def books(net: RunningNetwork) -> Path:
-    """A store whose books follow the ledger."""
+    """The configuration file of a books service that is following the ledger."""
     return net.folder / "books" / "books.toml"
 
 
@@ -79,7 +79,7 @@ def uetr() -> str:
 
 
 async def indexed(net: RunningNetwork) -> None:
-    """Return once the books have everything that is final."""
+    """Wait until the books service has indexed everything that is final."""
     await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01", "EUR")
 
 

@@ -1,5 +1,7 @@
-"""A gateway is killed at each step of an order's life, and its store is restored to each earlier
-step. The order keeps one final status, and money moves once if that is ACSC and never otherwise."""
+"""Kills a gateway at each step of processing an order, and restores its store to each earlier step.
+
+The order keeps a single final status. Money moves once if that status is ACSC, and never otherwise.
+"""
 
 import re
 import shutil
@@ -28,7 +30,7 @@ from tests.e2e.gateway import Running, message, received, running
 from tests.unit.network.iso20022.samples import account, agent
 
 DURABLE = ("release", "sign", "end")
-"""The writes to the store after which a backup differs."""
+"""The store writes that change the contents of a backup."""
 RECALL, QUESTION = "camt.056.001.08", "pacs.028.001.03"
 
 
@@ -47,7 +49,7 @@ def office(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 class Killed(BaseException):
-    """The gateway's process ends here."""
+    """Raised to simulate the death of the gateway process."""
 
 
 def back_up(office: Path) -> dict[Path, bytes]:
@@ -67,13 +69,13 @@ def restore(backup: dict[Path, bytes]) -> None:
 
 
 class Life:
-    """One process of a gateway. Each durable write and each submission is a step."""
+    """One run of a gateway process. Each durable write and each submission counts as a step."""
 
     def __init__(self, hub: Running, office: Path, steps: int, patch: pytest.MonkeyPatch) -> None:
         self.office, self.steps_left = office, steps
         self.backups = [back_up(office)]
         self.in_flight = []
-        """Transactions that left the process as it died, and that no node has ordered yet."""
+        """Transactions that were sent as the process died and have not been ordered yet."""
         keep, submit_many = hub.database.keep, Wallet.submit_many
 
         async def kept(work, *arguments):
@@ -116,7 +118,9 @@ async def paid(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[st
 
 
 async def rejected(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
-    """The payee is unknown only during this process, so a later one could pay."""
+    """Reject the order for an unknown payee during this run only, so that a later run could pay
+    it.
+    """
     route_with(patch, refused("RC04", "The payee is unknown."))
     said += await hub.answers(message(uetr))
 

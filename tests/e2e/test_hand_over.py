@@ -1,4 +1,6 @@
-"""Real nodes: a leader that is stopped in order hands over first, and a reader may ask a quorum."""
+"""On real nodes, a leader transfers leadership before a graceful stop, and clients can make quorum
+reads.
+"""
 
 import asyncio
 import time
@@ -14,7 +16,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
 
 PAYMENTS = 10
-"""Settled before the stop, and again after it."""
+"""The number of payments settled before the stop, and again after it."""
 
 
 @pytest.fixture(params=["pbft", "raft"])
@@ -24,7 +26,7 @@ def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningN
 
 
 def leader_of(network: RunningNetwork) -> str:
-    """The member that leads, once all agree on one."""
+    """Wait until all validators agree on a leader, and return its name."""
     until = time.monotonic() + 120
     while time.monotonic() < until:
         known = {name: network.node(name).driver.status() for name in network.running}
@@ -37,14 +39,14 @@ def leader_of(network: RunningNetwork) -> str:
 
 
 async def pay_on(wallet: Wallet, creditor: AccountId, count: int) -> None:
-    """So many payments one after another, each of them settled."""
+    """Make `count` payments in sequence and assert that each settles."""
     for _ in range(count):
         assert isinstance(await wallet.pay(creditor, "0.01", "USD"), Settled)
 
 
 @pytest.fixture
 def goodbyes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """What every hand-over came to, when it had come to it: whether another member led."""
+    """The result of each completed leadership transfer: whether another validator became leader."""
     told: list[bool] = []
     honest = Leadership.hand_over
 
@@ -59,7 +61,7 @@ def goodbyes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 async def test_a_leader_that_is_stopped_in_order_goes_when_another_leads(
     network: RunningNetwork, goodbyes: list[bool]
 ) -> None:
-    """No timer has to run out: when the one who leads leaves the wire, it follows another member already."""
+    """No timeout is needed: the old leader already follows the new one when it disconnects."""
     stopped = await asyncio.to_thread(leader_of, network)
     leaving = network.node(stopped).driver
     view = leaving.status().view

@@ -1,4 +1,6 @@
-"""A bank's hub on a real network: what it does on an ordinary day, and when everything around it dies in the middle of a file."""
+"""A bank's ISO 20022 gateway on a real network, in normal operation and with crashes in the middle
+of a file.
+"""
 
 import re
 import time
@@ -31,7 +33,7 @@ def whole(messages: list[bytes]) -> bytes:
 
 
 def statuses(hub: LocalHub) -> dict[str, list[str]]:
-    """UETR → what was answered, of all files in the folder."""
+    """Map each UETR to the statuses reported for it in all response files."""
     found: dict[str, list[str]] = {}
     for file in hub.answers():
         (message,) = read([file.read_bytes()])
@@ -42,7 +44,9 @@ def statuses(hub: LocalHub) -> dict[str, list[str]]:
 
 
 def booked(hub: LocalHub, uetrs: list[str]) -> dict[str, int]:
-    """How many camt.054 tell of each payment, once there are as many as payments."""
+    """Wait for as many camt.054 notifications as payments, and return the count for each
+    payment.
+    """
     until, found = time.monotonic() + 120, Counter[str]()
     while found.total() < len(uetrs) and time.monotonic() < until:
         time.sleep(0.1)
@@ -54,7 +58,7 @@ def booked(hub: LocalHub, uetrs: list[str]) -> dict[str, int]:
 
 @pytest.fixture(scope="module")
 def hubs(network: LocalNetwork) -> Iterator[tuple[LocalHub, LocalHub]]:
-    """Those of bank A, which has money, and bank B. They know each other."""
+    """The gateways of bank A, which is funded, and bank B. They trust each other."""
     with wallet_of(network, "central-bank") as mint:
         assert mint.issue(own_account(network, "bank-a"), "100000.00", "EUR")
     made = LocalHub(network, "bank-a"), LocalHub(network, "bank-b")
@@ -77,7 +81,7 @@ def hub(hubs: tuple[LocalHub, LocalHub]) -> LocalHub:
 
 
 def received(network: LocalNetwork) -> int:
-    """What bank B has, in cents."""
+    """Return bank B's balance in euro cents."""
     with wallet_of(network, "bank-b") as bank:
         return bank.balance(confirmed=True).minor.get("EUR", 0)
 
@@ -92,7 +96,7 @@ def wait_for(condition: Callable[[], bool], what: str) -> None:
 def test_a_message_by_request_is_settled_and_gets_the_same_answer_again(
     network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
 ) -> None:
-    """The payee's bank finds the same message once the money is there."""
+    """The payee's bank receives the same message once the payment has settled."""
     hub, other = hubs
     (uetr,) = new_uetrs(1)
     before = received(network)
@@ -119,7 +123,10 @@ def ask(hub: LocalHub, message: bytes) -> str:
 
 
 def answered(hub: LocalHub, message: bytes) -> str:
-    """The first answer that says something. A request waits for a few seconds only, and gets none or PDNG from a hub that takes longer."""
+    """Resend a message until the response has a status other than PDNG, and return that response.
+
+    A request waits only a few seconds, so a slow gateway returns PDNG or no status.
+    """
     until = time.monotonic() + 120
     while not re.search("<(TxSts|Conf)>(?!PDNG)", said := ask(hub, message)):
         assert time.monotonic() < until, said
@@ -138,7 +145,7 @@ def test_everything_dies_in_the_middle_and_each_payment_happens_once(
     ids = new_uetrs(PAYMENTS)
     before = received(network)
     hub.hand_in("day.xml", whole([payment(each) for each in ids]))
-    time.sleep(0.7)  # anywhere in the middle: what counts is that it does not matter where
+    time.sleep(0.7)  # the exact moment must not matter
     hub.kill()
     hub.start()
     follower = next(name for name in network.members if name != network.leader())
@@ -188,7 +195,7 @@ def test_a_recall_that_the_payees_bank_declines_ends_with_its_reason(
 def test_an_order_without_a_uetr_is_given_back_and_its_recall_ends(
     network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
 ) -> None:
-    """Bank B knows the order by the UETR that it came with."""
+    """Bank B identifies the order by the UETR that it arrived with."""
     hub, other = hubs
     before = received(network)
     orders = document("pain.001.001.09").replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")

@@ -1,4 +1,6 @@
-"""An observer joins four banks that have settled, from their snapshot: killed on the way it goes on, and it comes to their root."""
+"""An observer joins four active banks from a snapshot, resumes after being killed, and reaches the
+same state root.
+"""
 
 import asyncio
 import json
@@ -19,7 +21,7 @@ PAYMENTS = 600
 
 @pytest.fixture(scope="module")
 def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
-    """Four members, ready, and no observer yet."""
+    """A running network of four validators, without an observer."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
     made = LocalNetwork.init(folder)
     try:
@@ -104,5 +106,5 @@ async def test_an_observer_joins_from_a_snapshot_and_is_killed_on_the_way(
     refused = await asyncio.to_thread(verified, banks, "--level", "execute")
     assert refused.returncode == 1
     assert "BELOW_SNAPSHOT" in refused.stdout + refused.stderr
-    await asyncio.to_thread(banks.start, OBSERVER, "--join")  # it has a ledger: nothing to join
+    await asyncio.to_thread(banks.start, OBSERVER, "--join")  # no-op: it has a ledger
     await asyncio.to_thread(banks.wait_ready, OBSERVER)

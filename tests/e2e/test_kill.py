@@ -1,4 +1,6 @@
-"""kill -9 of any node at any time loses nothing that was accepted, and every node comes back to the same state."""
+"""Killing any node with SIGKILL at any time loses no accepted payment, and all nodes recover to the
+same state.
+"""
 
 import asyncio
 import random
@@ -11,7 +13,7 @@ from localnet.network import LocalNetwork
 from localnet.payers import Town
 
 PAYMENTS = 400
-"""Accepted at least; ten in a batch."""
+"""The minimum number of accepted payments, sent in batches of ten."""
 
 
 @pytest.mark.control(
@@ -50,7 +52,9 @@ async def test_kill_9_of_any_node_under_load_loses_nothing_that_was_accepted(
 async def test_a_network_without_its_leader_settles_again_under_another_without_help(
     network: LocalNetwork,
 ) -> None:
-    """How long that takes is for the bench to say (`leader_kill_gap_ms`); here it happens while the dead one stays away."""
+    """The network recovers while the killed leader stays down. The benchmark measures the duration
+    (`leader_kill_gap_ms`).
+    """
     town = Town(network)
     await town.open()
     leader = network.leader()

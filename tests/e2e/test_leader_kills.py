@@ -1,6 +1,8 @@
-"""Twenty leaders killed one after the other under load, for each engine: nothing accepted is lost, and the gaps are told.
+"""Kills twenty leaders in a row under load, for each engine, and checks that no accepted payment is
+lost.
 
-The gaps are printed, not asserted tightly: a busy machine must not fail a test of safety. `-s` shows them.
+Settlement gaps are printed (use `-s`) but only loosely asserted, so that a busy machine does not
+fail a safety test.
 """
 
 import asyncio
@@ -16,9 +18,9 @@ from localnet.payers import Town
 
 KILLS = 20
 DOWN_S = 1.2
-"""So long a killed node stays away."""
+"""How long a killed node stays down."""
 GAP_MS_MAX = 10_000
-"""Beyond this the network did not come back by itself."""
+"""A longer gap means that the network did not recover by itself."""
 
 
 @pytest.mark.campaign(long=True)
@@ -55,7 +57,9 @@ async def test_twenty_killed_leaders_cost_a_gap_each_and_nothing_that_was_accept
 
 
 async def kill_leaders(network: LocalNetwork) -> list[float]:
-    """The moments at which whoever led was killed; each is back before the next one dies."""
+    """Kill the leader repeatedly, restarting each before the next kill, and return the kill
+    times.
+    """
     dice, moments = random.Random(20), []
     for _ in range(KILLS):
         await asyncio.sleep(0.3 + dice.random() / 2)
@@ -70,9 +74,11 @@ async def kill_leaders(network: LocalNetwork) -> list[float]:
 
 
 def gap_ms(town: Town, killed_at: float) -> float:
-    """The longest pause, in ms, between higher blocks that clients heard of from the kill until the node is started again.
+    """Return the longest pause, in ms, between new blocks seen by clients from the kill until the
+    restart.
 
-    Not the time to the next block: one that was in flight may still end a moment after its leader.
+    The time to the next block would be misleading, because a block in flight may become final just
+    after its leader dies.
     """
     times = [at for at, _ in town.settled_at]
     pauses = [

@@ -1,4 +1,4 @@
-"""The governor raises the level of a running network by the command, and payments go on."""
+"""The governor upgrades a running network's protocol level with the CLI, and payments continue."""
 
 import json
 import subprocess
@@ -43,7 +43,7 @@ def test_the_governor_raises_the_level_once_all_members_are_ready(
         assert len(refused["missing"]) == 4
 
         assert level(network, "raise", "2", *governor)["outcome"] == "settled"
-        assert not list(network.folder.glob("raise-*.json"))  # its end is known
+        assert not list(network.folder.glob("raise-*.json"))  # the outcome is known
         with network.blocking_wallet("bank-a") as bank:
             assert isinstance(bank.pay(network.account("bank-b"), "2.50", "USD"), Settled)
             assert bank.level().level == 2

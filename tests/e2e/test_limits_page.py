@@ -1,4 +1,4 @@
-"""docs/guides/change-limits.md: a compliance officer does what the page says, on real nodes, and reads what it shows."""
+"""The commands in docs/guides/change-limits.md run on real nodes and print what the page shows."""
 
 import json
 import re
@@ -24,14 +24,14 @@ def run(network: LocalNetwork, *words: str, code: int = 0) -> str:
 
 
 def steps(page: str) -> Iterator[tuple[list[str], list[str]]]:
-    """Each command of the page, and the lines that it shows; `…` stands for any others."""
+    """Yield each command of the page with its expected output lines. `…` marks omitted lines."""
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in block.split("$ tallystick ")[1:]:
             command, *shown = step.strip().split("\n")
             yield shlex.split(command), [line for line in shown if line != "…"]
 
 
-@pytest.mark.timeout(600)  # some thirty processes, one after the other
+@pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
     page = PAGE.read_text("utf-8")
     governor, alder = ("--as", "central-bank"), ("--as", "bank-a")
@@ -48,7 +48,7 @@ def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
     network.wait_ready(BOOKS)
     for command, shown in steps(page):
         deadline = time.monotonic() + 60
-        while True:  # the books may be a moment behind
+        while True:  # the books service may lag slightly
             said = " ".join(run(network, *command).split())
             missing = [line for line in shown if " ".join(line.split()) not in said]
             if not missing or command[0] != "rules" or time.monotonic() > deadline:
@@ -62,7 +62,7 @@ def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
 
 
 def _refused(network: LocalNetwork, name: str, page: str) -> str:
-    """Write the page's file; what a network says that is not at level 2 yet."""
+    """Write the page's example file and return the error from a network below protocol level 2."""
     (found,) = re.findall(rf"```toml {name}\n(.*?)```", page, re.DOTALL)
     (network.folder / name).write_text(found)
     command = tallystick("change", name, "--as", "central-bank", "--yes")

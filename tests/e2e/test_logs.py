@@ -1,4 +1,6 @@
-"""Real logs: every line is one JSON object, and one search finds what became of a payment."""
+"""Every line of a real node's log is one JSON object, and a single search finds a payment's
+outcome.
+"""
 
 import json
 from collections.abc import Iterator
@@ -16,7 +18,7 @@ NODE = "bank-a"
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[LocalNetwork]:
-    """A network of one member."""
+    """A network with a single validator."""
     network = LocalNetwork.init(tmp_path / "network", members=1)
     try:
         network.start(NODE, "--json")

@@ -1,6 +1,8 @@
-"""Real processes: a bank whose machine is gone comes back under its spare id while the others pay on, under either engine.
+"""A bank that lost its machine rejoins with its spare id while the others keep paying, under either
+engine.
 
-The operator's own commands, SIGKILL for the machine, and at the end the old disk, which finds nobody who speaks to it.
+The test uses real processes, the operator's commands, and SIGKILL for the machine loss. Finally it
+starts a node from the old disk, which no peer accepts.
 """
 
 import asyncio
@@ -23,14 +25,16 @@ PATIENCE_S = 30.0
 
 
 def run(*words: str) -> dict[str, object]:
-    """A command's answer."""
+    """Run a command and return its JSON output."""
     done = subprocess.run(tallystick(*words, "--json"), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr + done.stdout
     return dict(json.loads(done.stdout))
 
 
 def prepare(network: LocalNetwork) -> tuple[dict[str, object], int]:
-    """The spare's folder, and its table in every other node's file. What it is called, and its port for clients."""
+    """Create the spare's directory and add it to the other nodes' configuration. Return its
+    descriptor and API port.
+    """
     own = int(str(network.entry(network.members[-1])["url"]).rpartition(":")[2])
     port = free_ports(2, first=own + 100)
     made = run(
@@ -45,7 +49,7 @@ def prepare(network: LocalNetwork) -> tuple[dict[str, object], int]:
 
 
 def activate(network: LocalNetwork, made: dict[str, object]) -> None:
-    """As the bank does it: its root account signs, and nobody votes on it."""
+    """Activate the spare as the bank would: signed by its root account, without a vote."""
     old = network.entry(OLD)["node"]
     run(
         "members", "activate-spare", "--member", str(old), "--spare", str(SPARE_ID),
@@ -56,7 +60,7 @@ def activate(network: LocalNetwork, made: dict[str, object]) -> None:
 
 
 def tell_clients(network: LocalNetwork, made: dict[str, object], api_port: int) -> None:
-    """A network.json in which the bank's endpoint is the new node's."""
+    """Update network.json so that the bank's endpoint is the new node."""
     document = network.document
     for entry in document["endpoints"]:
         if entry["name"] == OLD:
@@ -102,13 +106,13 @@ async def test_a_lost_machine_is_replaced_while_the_others_pay_on(
             await asyncio.to_thread(wait_for_epoch, network, 1, OTHERS)
             tell_clients(network, made, api_port)
             await asyncio.to_thread(network.wait_ready, SPARE)
-            # Three of four must vote: the spare is one of them now.
+            # A quorum needs three of four validators, so the spare must now vote.
             await asyncio.to_thread(network.kill, "bank-d")
             await assert_settles(town, [name for name in (*OTHERS, SPARE) if name != "bank-d"])
             await asyncio.to_thread(network.start, "bank-d")
             await asyncio.to_thread(network.wait_ready, "bank-d")
         assert {entry["id"] for entry in network.status(SPARE)["members"]} == {0, 2, 3, SPARE_ID}
-        # Whoever finds the old disk and starts it hears that its identity is put out.
+        # A node started from the old disk reports that it was removed from the validator set.
         old = network.start(OLD)
         assert await asyncio.to_thread(old.process.wait, 60) == 1
         assert "was removed from the validator set" in tail(old.log)

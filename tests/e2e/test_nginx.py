@@ -1,4 +1,6 @@
-"""A real nginx serves exported tiles with the configuration that operators are given, and a stranger audits them over it."""
+"""A real nginx serves exported tiles with the supplied configuration, and a third party audits
+them.
+"""
 
 import http.client
 from collections.abc import Iterator
@@ -17,13 +19,15 @@ from tests.unit.cli.test_checkpoints import network
 from tests.unit.cli.test_tiles import audit, export
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-__all__ = ["network"]  # the fixture: a real node that makes checkpoints
+__all__ = ["network"]  # fixture: a real node that makes checkpoints
 pytestmark = pytest.mark.campaign
 
 
 @contextmanager
 def nginx(folder: Path, below: Path) -> Iterator[str]:
-    """Ours alone: its files below `below`, its port free, ended by its own process."""
+    """Run a private nginx on a free port, with its files under `below`, and stop only that process
+    on exit.
+    """
     kept, port = ServerDirectory(below), free_base_port(1)
     try:
         prepare(kept)

@@ -1,4 +1,6 @@
-"""What happens around a running node: its log cannot be written, its configuration changes, its terminal or its disk fails."""
+"""A running node copes with an unwritable log, configuration changes, and terminal or disk
+failures.
+"""
 
 import json
 import os
@@ -18,14 +20,14 @@ BANK = "bank-a"
 
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[LocalNetwork]:
-    """A network of one member, which is not started yet."""
+    """A network with a single validator, not yet started."""
     network = LocalNetwork.init(tmp_path / "network", members=1)
     yield network
     network.stop()
 
 
 def start_into(network: LocalNetwork, output: int) -> ChildProcess:
-    """The node's output goes to an open file of ours."""
+    """Start the node with its output redirected to the file descriptor `output`."""
     config = network.folder_of(BANK) / "node.toml"
     command = [sys.executable, "-m", "tallystick.node", "run", "--config", str(config)]
     process = subprocess.Popen(command, stdout=output, stderr=output, stdin=subprocess.DEVNULL)
@@ -59,7 +61,8 @@ def test_a_node_goes_on_and_stops_in_order_whatever_becomes_of_its_log(
         os.close(read)
     try:
         alone.wait_ready(BANK, 120)
-        # An idle network writes some lines with each block: more than a pipe and the queue hold.
+        # Even an idle network logs a few lines per block, which eventually fills the pipe and the
+        # queue.
         if not reads:
             eventually(lambda: alone.metrics(BANK)["tallystick_log_lines_dropped_total"] > 0)
         height = alone.status(BANK)["height"]

@@ -1,4 +1,6 @@
-"""docs/guides/payees.md on a real network: a clerk pays by name, sees whom that is, and pays nobody whom he has not seen."""
+"""Runs docs/guides/payees.md on a real network. A clerk pays by name, and only confirmed payees are
+paid.
+"""
 
 import json
 import re
@@ -65,7 +67,7 @@ def test_the_page_does_what_it_says(net: RunningNetwork, folder: Path) -> None:
 
 
 def test_who_is_paid_by_name_is_who_was_seen(net: RunningNetwork, folder: Path) -> None:
-    """The directory changes between the dry run and the payment, and again once it is paid."""
+    """The directory changes between the dry run and the payment, and again after the payment."""
     shop, other = net.account("bank-b").hex(), net.account("central-bank").hex()
     clerk = ("--as", "bank-a")
     assert run("payees", "add", "Eva Lind", shop, *clerk).exit_code == 0

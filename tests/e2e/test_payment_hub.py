@@ -1,4 +1,6 @@
-"""A hub beside real nodes: the page for its team as it is written, and the days on which its store is a backup."""
+"""Tests an ISO 20022 gateway with real nodes: the commands of its guide, and operation from a
+restored store.
+"""
 
 import asyncio
 import re
@@ -42,7 +44,9 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 @pytest.fixture(scope="module")
 def made(net: RunningNetwork) -> Path:
-    """The folder of a hub that has never run, with a store of its own. It hands no messages over."""
+    """Create the directory of a new gateway that has its own store and forwards no messages to
+    other banks.
+    """
     hub = LocalHub(LocalNetwork(net.folder), passes=False)
     hub.make()
     return hub.folder
@@ -131,14 +135,14 @@ async def test_nothing_is_rejected_or_signed_while_nobody_can_tell_what_was_paid
         assert await hub.answers(*texts) == ["PDNG"] * len(texts)
         assert len(asked) == duplicate_check.TOGETHER, "one silence counts for all"
         monkeypatch.setattr(UsedIds, "outcome_ever", pruned)
-        change(office, "UPDATE blocks_1 SET time_ms = 0")  # the bank's own books are far behind
+        change(office, "UPDATE blocks_1 SET time_ms = 0")  # the bank's index is far behind
         assert await hub.work() == []
         monkeypatch.undo()
         assert await hub.work() == ["ACSC"] * (len(texts) - 1) + ["RJCT RC04"]
 
 
 async def test_a_question_is_about_the_payment_that_it_means(office, uetr):
-    """A customers' payment, its cover and its return have one UETR."""
+    """A customer payment, its cover payment and its return share one UETR."""
     covered = message(uetr).replace("INDA", "COVE")
     question = message(uetr, "pacs.028.001.03")
     async with running(office) as hub:
@@ -183,7 +187,7 @@ def run(line: str) -> str:
 
 
 def test_the_page_does_what_it_says(net, monkeypatch):
-    """Bank B's team has followed the same page. Each hub is a process of its own."""
+    """Bank B has followed the same guide. Each gateway runs as a separate process."""
     have_whole_command()
     monkeypatch.chdir(net.folder.parent)
     port = free_base_port(2)

@@ -1,4 +1,6 @@
-"""A list of payments on a real network: begun on one computer, finished on another, and looked up for many ids at once."""
+"""On a real network, a payment file is started on one computer and finished on another, and ids are
+looked up in bulk.
+"""
 
 import json
 import shutil
@@ -24,7 +26,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 def computer(net: RunningNetwork, name: str) -> Path:
-    """A folder with the network's files, as each clerk has them."""
+    """Create a directory with a clerk's copy of the network files."""
     folder = net.folder.parent / name
     names = shutil.ignore_patterns("nodes", "books", "payment-journals.txt")
     shutil.copytree(net.folder, folder / "net", ignore=names)
@@ -51,7 +53,7 @@ def test_a_list_is_begun_here_finished_there_and_each_line_paid_once(net: Runnin
 
 
 async def test_many_ids_are_looked_up_together(net: RunningNetwork) -> None:
-    """Those of the list above, and some that nobody has used."""
+    """Looks up the ids of the payment file above, plus some unused ids."""
     ids = [parse_id(f"{n:03}") for n in range(LINES + 10)]
     payer, payee = net.account("bank-a"), net.account("bank-b")
     async with net.wallet("bank-a") as wallet:

@@ -1,4 +1,4 @@
-"""The page for a data protection officer, run as it is written: a customer is shown what is known of him, and forgotten."""
+"""The data subject request guide runs as written: a customer's data is exported and then erased."""
 
 import re
 import subprocess
@@ -29,13 +29,13 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 @pytest.fixture(autouse=True)
 def there(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the network's folder, with all commands."""
+    """Change to the network directory and load all CLI commands."""
     have_whole_command()
     monkeypatch.chdir(net.folder)
 
 
 def run(line: str, code: int = 0) -> str:
-    """One command of the page."""
+    """Run one command from the page."""
     first, *words = [each.strip('"') for each in re.findall(r'"[^"]*"|\S+', line)]
     assert first == "tallystick"
     done = CliRunner().invoke(app, words)
@@ -44,7 +44,11 @@ def run(line: str, code: int = 0) -> str:
 
 
 def holding(folder: Path) -> set[str]:
-    """The files in which something of her stands. Another process looks: SQLite's locks end when this one closes a file of its databases."""
+    """Return the files that contain the customer's personal data.
+
+    A subprocess does the search, because closing a database file in this process would release
+    SQLite's locks.
+    """
     words = [word for each in FOUND for word in ("-e", each)]
     done = subprocess.run(
         ["grep", "-rlaF", *words, "."], cwd=folder, capture_output=True, text=True, check=False
@@ -62,7 +66,7 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     assert erika in run(show)
     run(export)
     assert "DE89370400440532013000" in (net.folder / "erika.json").read_text()
-    (net.folder / "erika.json").unlink()  # he has it
+    (net.folder / "erika.json").unlink()  # handed to the customer
 
     assert "5 years" in run(f"{erase} --yes", 1)
     config = net.folder / "books" / "books.toml"

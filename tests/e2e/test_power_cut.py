@@ -1,4 +1,6 @@
-"""The power fails in a whole data centre: every node's disk lacks half of its last write, and all of them come back by themselves."""
+"""After a power failure that truncates every node's last write, all nodes recover without
+intervention.
+"""
 
 import asyncio
 

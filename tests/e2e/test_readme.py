@@ -1,4 +1,4 @@
-"""The README's example runs as it is written."""
+"""The README's example runs as written."""
 
 import re
 import shutil
@@ -31,7 +31,7 @@ def test_the_example_is_short() -> None:
 def test_the_example_of_the_readme_runs_as_it_is_written(
     network: LocalNetwork, tmp_path: Path
 ) -> None:
-    """In a folder where the network that `./scripts/demo --keep` leaves is the one of these tests."""
+    """The test network takes the place of the one that `./scripts/demo --keep` leaves behind."""
     (shown,) = re.findall(r"```text\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
     script = tmp_path / "example.py"

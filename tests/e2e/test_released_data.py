@@ -1,4 +1,6 @@
-"""What earlier releases have stored opens, is raised to the newest level, and goes on. Skips where that data is not at hand."""
+"""Data stored by earlier releases opens, upgrades to the latest protocol level, and keeps working.
+Skipped if the data is missing.
+"""
 
 import json
 import os
@@ -20,20 +22,22 @@ from tallystick.server.auth.tokens import Scope
 
 RELEASED = Path(__file__).resolve().parents[3] / "shared" / "released"
 RELEASES = ("f95818e", "96f61fa")
-"""By the commits that were brought out."""
+"""The commits of the released versions."""
 NODES = ("bank-a", "bank-b", "bank-c", "bank-d", OBSERVER)
 PORTS = 20
 READY_S = 180
 
 
 class Released(LocalNetwork):
-    """The network as it was kept: bank-b has come back under its spare id."""
+    """The archived network, in which bank-b has rejoined with its spare id."""
 
     def folder_of(self, name: str) -> Path:
         return super().folder_of("bank-b-501" if name == "bank-b" else name)
 
     def say(self, command: str) -> str:
-        """What a command answers in the network's folder, where it must succeed."""
+        """Run a command in the network directory, assert that it succeeds, and return its
+        output.
+        """
         done = subprocess.run(
             tallystick(*command.split()),
             cwd=self.folder,
@@ -46,7 +50,7 @@ class Released(LocalNetwork):
 
 
 def move(folder: Path, old: int) -> None:
-    """Give the network ports that are free here."""
+    """Reassign the network's ports to ones that are free on this machine."""
     first = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or free_ports(PORTS)
 
     def moved(number: re.Match[str]) -> str:
@@ -59,7 +63,7 @@ def move(folder: Path, old: int) -> None:
 
 
 def renew_token(network: LocalNetwork, name: str, scopes: frozenset[Scope], bank: int | None) -> None:  # fmt: skip
-    """The kept ones end after a year."""
+    """Issue a new token, because the archived ones expire after a year."""
     genesis = genesis_from_json((network.folder / "genesis.json").read_bytes())
     key = load_issuer(network.folder / "tokens")
     until_s = int(time.time()) + 86_400
@@ -69,7 +73,9 @@ def renew_token(network: LocalNetwork, name: str, scopes: frozenset[Scope], bank
 
 @pytest.fixture(params=[f"{release}/{engine}" for release in RELEASES for engine in ("pbft", "raft")])  # fmt: skip
 def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Released, str]]:
-    """Its members and its regulator run, and a payment that must settle."""
+    """The archived network with its validators and observer running, and a payment that must
+    settle.
+    """
     archive = RELEASED / f"{request.param}.tar.xz"
     if not archive.is_file():
         pytest.skip(f"no data of that release at {archive}")

@@ -1,7 +1,8 @@
-"""A running network goes over from the last release to today's, one node after the other, while its banks pay on.
+"""Performs a rolling upgrade from the previous release to the current code while banks keep paying.
 
-One network per engine tells the whole story, since its processes are what costs time: observers, snapshots, backups and catch-up
-go from each release to the other, whoever leads. No accepted payment is lost, and customers never wait for longer than the restart of a node takes.
+Processes are slow to start, so one network per engine covers the whole scenario. Observers,
+snapshots, backups and catch-up work across releases in both directions, under any leader. No
+accepted payment is lost, and customers never wait longer than a node restart.
 """
 
 import re
@@ -19,16 +20,16 @@ from localnet.network import OBSERVER, ScriptError, wait_until
 from localnet.releases import AUDITOR, TODAY, MixedNetwork, earlier_release, run
 
 FIRST, LAST = ("bank-a", "bank-b"), ("bank-c", "bank-d")
-"""Members in the order in which they go over."""
+"""The validators, in upgrade order."""
 HALTED = 70
-"""The exit code of a node that people must look at."""
+"""The exit code of a node that has halted and needs an operator."""
 READY_S = 180
-"""Six processes start at once, perhaps beside other work."""
+"""Six processes start simultaneously, possibly on a busy machine."""
 
 
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The last release's interpreter."""
+    """The Python interpreter that has the previous release installed."""
     try:
         return earlier_release(tmp_path_factory.mktemp("releases"))
     except ScriptError as trouble:
@@ -37,7 +38,7 @@ def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture(params=["pbft", "raft"])
 def network(request: pytest.FixtureRequest, earlier: str, tmp_path: Path) -> Iterator[MixedNetwork]:
-    """All of the last release; the regulator does not run yet."""
+    """A network on the previous release, with the regulator's observer not yet started."""
     made = MixedNetwork.found(tmp_path / "network", earlier, request.param)
     names = [*made.members, AUDITOR]
     try:
@@ -52,7 +53,7 @@ def network(request: pytest.FixtureRequest, earlier: str, tmp_path: Path) -> Ite
 
 @dataclass
 class Story:
-    """The steps of it, each with what must hold afterwards."""
+    """The steps of the upgrade scenario, each with its assertions."""
 
     network: MixedNetwork
     earlier: str
@@ -60,14 +61,18 @@ class Story:
     paid: int = 0
 
     def goes_over(self, name: str, python: str = TODAY) -> None:
-        """A member gets another release. Nobody waited for longer than it was away."""
+        """Restart a validator on another release, and assert that no client waited longer than its
+        downtime.
+        """
         began = time.monotonic()
         away_s = self.network.replace(name, python, READY_S)
         assert self.load.longest_gap_s(began) <= away_s
         assert self.load.confirm_settled() > 0
 
     def comes_back(self, members: tuple[str, ...]) -> None:
-        """One of these leads, is killed, and catches up with what the others did meanwhile."""
+        """Make one of `members` the leader, kill it, and check that it catches up after a
+        restart.
+        """
         leader = self.let_lead(members)
         self.network.kill(leader)
         self.settles()
@@ -75,9 +80,10 @@ class Story:
         self.network.wait_ready(leader, READY_S)
 
     def let_lead(self, members: tuple[str, ...]) -> str:
-        """Leadership is handed over, by the command of the leader's own release, until one of these has it: its name.
+        """Transfer leadership until one of `members` leads, and return its name.
 
-        Under Raft to the member that is named; under PBFT the next in the row alone may follow.
+        Each transfer uses the CLI of the leader's own release. Raft transfers to the named
+        validator; PBFT only to the next one in order.
         """
         network, until = self.network, time.monotonic() + 2 * READY_S
         wanted = cycle([*(("--to", str(network.entry(name)["node"])) for name in members), ()])
@@ -90,20 +96,22 @@ class Story:
         return leader
 
     def joins(self, observer: str, python: str) -> None:
-        """An observer without a ledger takes a snapshot of the members."""
+        """Join an observer that has no ledger from the validators' snapshot."""
         self.network.python_of[observer] = python
         log = self.network.start(observer, "--join").log
         self.network.wait_ready(observer, READY_S)
         assert re.search(rf"(?m)^{observer} joined at height [1-9]", log.read_text())
 
     def empties(self, observer: str) -> None:
-        """Its process ends, and its ledger goes aside."""
+        """Stop the observer and move its ledger aside."""
         assert self.network.signal(observer, signal.SIGTERM, READY_S) == 0
         data = self.network.folder_of(observer) / "data"
         data.rename(data.with_name(f"data-{time.monotonic_ns()}"))
 
     def restores(self, observer: str, member: str, python: str) -> None:
-        """`python`'s release restores what the running member's own release has backed up."""
+        """Back up a running validator with its own release, and restore the backup with the release
+        of `python`.
+        """
         network, to = self.network, f"backup-of-{member}"
         folder = network.folder_of(member)
         token = ("--token", "tokens/operator.jwt")
@@ -117,8 +125,11 @@ class Story:
         assert restored["state_root"] == made["state_root"]
 
     def raises_the_level(self, left_behind: str) -> None:
-        """A member goes back to the last release after it has signed that it is ready. It stops at the raise without harm, as an observer
-        of that release does, and both go on with today's."""
+        """Upgrade the protocol after a validator has signed its readiness and then downgraded.
+
+        That validator stops safely at the upgrade, as does an observer on the previous release.
+        Both resume on the current release.
+        """
         network, level, governor = self.network, ("network", "level"), ("--as", "central-bank")
         network.say(TODAY, *level, "ready", "2", *governor, "--out", "ready.json")
         self.goes_over(left_behind, self.earlier)
@@ -128,28 +139,28 @@ class Story:
         self.pays(TODAY, "bank-c", "bank-a")
         assert (
             network.signal(AUDITOR, signal.SIGTERM, READY_S) == HALTED
-        )  # it answers questions until then
+        )  # it serves queries until it is stopped
         stopped = (left_behind, AUDITOR)
         for name in stopped:
             network.python_of[name] = TODAY
             network.start(name)
         for name in stopped:
             network.wait_ready(name, READY_S)
-        wait_until(  # a node is ready while it still lacks the last few blocks
+        wait_until(  # a ready node may still lack the last few blocks
             lambda: {network.status(name)["level"] for name in network.running} == {2},
             "not every node has come to level 2",
             READY_S,
         )
 
     def cannot_go_back(self, observer: str) -> None:
-        """The last release refuses a ledger from above the raise."""
+        """Assert that the previous release refuses a ledger that is past the protocol upgrade."""
         assert self.network.signal(observer, signal.SIGTERM, READY_S) == 0
         self.network.python_of[observer] = self.earlier
         self.network.start(observer)
         assert self.network.running.pop(observer).process.wait(READY_S) != 0
 
     def pays(self, python: str, payer: str, payee: str) -> str:
-        """One payment by the wallet of that release. Its id."""
+        """Make one payment with that release's wallet and return its id."""
         self.paid += 1
         name = f"paid-{self.paid}"
         pay = ("pay", self.account(payee), "1.25", "USD", "--as", payer, "--id", name)
@@ -157,7 +168,7 @@ class Story:
         return name
 
     def settles(self) -> None:
-        """A payment by the wallet of each release; the other says that its receipt is genuine."""
+        """Pay with each release's wallet, and verify the receipt with the other release."""
         for payer, payee, python, other in (
             ("bank-a", "bank-c", self.earlier, TODAY),
             ("bank-c", "bank-a", TODAY, self.earlier),
@@ -185,13 +196,13 @@ def test_a_network_goes_over_to_todays_release_while_it_settles(
     with Load(network) as load:
         story = Story(network, earlier, load)
         story.fund()
-        story.joins(OBSERVER, TODAY)  # from members of the last release
+        story.joins(OBSERVER, TODAY)  # from validators on the previous release
         for name in FIRST:
             story.goes_over(name)
         for members in (
             FIRST,
             LAST,
-        ):  # two members are of each release: every quorum has votes of both
+        ):  # two validators per release, so every quorum includes both
             story.comes_back(members)
         story.empties(AUDITOR)
         story.restores(AUDITOR, FIRST[0], earlier)
@@ -199,7 +210,7 @@ def test_a_network_goes_over_to_todays_release_while_it_settles(
         for name in LAST:
             story.goes_over(name)
         story.empties(AUDITOR)
-        story.joins(AUDITOR, earlier)  # from members of today's
+        story.joins(AUDITOR, earlier)  # from validators on the current release
         story.settles()
         story.raises_the_level(LAST[1])
         story.cannot_go_back(AUDITOR)

@@ -1,6 +1,8 @@
-"""A bank's night: its node prunes by itself, its disk damages the middle of the database, and in the morning every block is there.
+"""A node prunes automatically, suffers corruption in the middle of its database, and recovers every
+block.
 
-Real processes. Payments are valid for seconds here, so that blocks leave the ledger while the test looks on.
+The test uses real processes. Payments are valid for only seconds, so blocks are pruned during the
+test.
 """
 
 import asyncio
@@ -31,7 +33,7 @@ VALIDITY_S, WINDOW_S = 12, 3
 
 @pytest.fixture(scope="module")
 def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
-    """Four members and the observer; two of the members, and the observer, keep an archive."""
+    """Four validators and an observer. Two validators and the observer keep an archive."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
     port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or None
     made = LocalNetwork.init(folder, base_port=port, window_s=WINDOW_S, validity_s=VALIDITY_S)
@@ -47,7 +49,7 @@ def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
 
 
 def ledger(network: LocalNetwork, name: str, command: str, *options: str, code: int = 0) -> Any:
-    """What `tallystick ledger COMMAND --json` says of this node."""
+    """Run `tallystick ledger COMMAND --json` for this node and return its output."""
     config = network.folder_of(name) / "node.toml"
     words = tallystick("ledger", command, "--config", str(config), "--json", *options)
     run = subprocess.run(words, capture_output=True, text=True, check=False)
@@ -63,7 +65,9 @@ async def pay(town: Town, network: LocalNetwork, count: int) -> None:
 
 
 async def pay_until_pruned(town: Town, network: LocalNetwork, name: str) -> int:
-    """Until the node has let go of more blocks than before; the height of its first one."""
+    """Pay until the node has pruned more blocks, and return the height of its first remaining
+    block.
+    """
     before = network.metrics(name)["tallystick_first_height"]
     until = time.monotonic() + 150
     while (first := (await asyncio.to_thread(network.metrics, name))["tallystick_first_height"]) == before:  # fmt: skip
@@ -73,7 +77,9 @@ async def pay_until_pruned(town: Town, network: LocalNetwork, name: str) -> int:
 
 
 def damage(network: LocalNetwork, name: str) -> tuple[int, int]:
-    """A block in the middle and an account are not what they were; the heights of the first block and of that one."""
+    """Corrupt an account and a block in the middle. Return the heights of the first block and the
+    corrupted one.
+    """
     settings = load_config(network.folder_of(name) / "node.toml")
     store = open_store(settings.data, keys_of(settings))
     first = first_of(store)

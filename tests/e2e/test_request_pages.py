@@ -1,4 +1,6 @@
-"""A customer follows a shop's link, sees who asks, and pays with the key in his browser's wallet: once, also from two tabs."""
+"""A customer opens a shop's payment link, sees the payee, and pays with a browser wallet exactly
+once, even from two tabs.
+"""
 
 import json
 

@@ -1,4 +1,7 @@
-"""The shop of docs/guides/accept-payments.md in a real browser, killed before each thing that it writes: one parcel, one refund, no money lost."""
+"""Runs the shop of docs/guides/accept-payments.md in a real browser, killing it before each write.
+
+The shop must ship once, refund once, and lose no money.
+"""
 
 import os
 import sqlite3
@@ -46,7 +49,9 @@ sqlite3.connect = mortal
 runpy.run_path("shop.py", run_name="__main__")
 """
 SEEN = "h1 => [h1.innerText, location.href, document.querySelector('a')?.getAttribute('href')]"
-"""All in one look: the page loads itself anew every two seconds, and may then find the shop dead."""
+"""Reads everything in one call, because the page reloads every two seconds and the shop may be down
+by then.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +65,9 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 @contextmanager
 def mortal_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list[int]]:
-    """The shop, started again whenever it has died; each life lasts one statement longer. Gives the exit codes so far."""
+    """Run the shop, restarting it after each crash so that it survives one more statement. Yield
+    the list of exit codes.
+    """
     env = os.environ | {
         "NETWORK": str(network.folder), "SHOP": str(home), "SHOP_PASSWORD": "a long password",
         "PORT": str(port), "PYTHONPATH": f"{home}{os.pathsep}{ROOT}",
@@ -71,7 +78,7 @@ def mortal_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list
 
     def live() -> None:
         while not over.is_set():
-            # The first four statements only make the tables.
+            # The first four statements only create the tables.
             life = env | {"DIES_BEFORE": str(5 + len(deaths))}
             lives.append(subprocess.Popen([sys.executable, "mortal.py"], cwd=home, env=life))
             deaths.append(lives[-1].wait())
@@ -82,7 +89,7 @@ def mortal_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list
         yield deaths
     finally:
         over.set()
-        while supervisor.is_alive():  # it may be starting one more just now
+        while supervisor.is_alive():  # it may be starting another process
             for life in lives[-1:]:
                 life.kill()
             supervisor.join(0.1)
@@ -114,7 +121,9 @@ def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
         ends_s = time.monotonic() + 600
 
         def until(does: str, shows: str, order: str = "") -> tuple[str, str]:
-            """Press a button as often as a customer does whose page does not come. Returns the order's address and its link."""
+            """Click a button repeatedly until the expected page appears. Return the order's URL and
+            payment link.
+            """
             while time.monotonic() < ends_s:
                 with suppress(Error):
                     heading, url, link = tab.locator("h1").evaluate(SEEN, timeout=500)
@@ -134,14 +143,14 @@ def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
             raise AssertionError(f"{shows!r} never came; the shop has died {len(deaths)} times")
 
         order, link = until("Buy tea", "is open")
-        with ThreadPoolExecutor(1) as customer:  # Playwright has an event loop in this thread
+        with ThreadPoolExecutor(1) as customer:  # Playwright owns this thread's loop
             assert customer.submit(pay, network, link).result()
         until("Pay nothing more", "is paid", order)
         until("Return the order", "is refunded", order)
         browser.close()
         assert deaths.count(9) > 5
     with network.blocking_wallet("bank-a") as wallet:
-        wallet.balance(confirmed=True)  # so that it asks for books that have the refund's block
+        wallet.balance(confirmed=True)  # so that the history must include the refund's block
         lines = wallet.history(limit=10, status="settled", counterparty="bank-b")
     assert [str(each.moved) for each in lines] == ["12.50", "-12.50"]
     assert lines[0].refunds == lines[1].place

@@ -1,4 +1,6 @@
-"""Four processes, one payment: signed, settled, proven, and proven again offline by the one command."""
+"""On a four-process network, a payment is signed, settled and proven, and the CLI verifies its
+receipt offline.
+"""
 
 import asyncio
 import json
@@ -83,7 +85,7 @@ async def test_a_rejection_is_proven_too_and_a_changed_byte_is_found(
     digits = [at for at, byte in enumerate(document) if byte in b"0123456789abcdef"]
     for at in digits[
         :: len(digits) // 3
-    ]:  # every byte is changed in tests/unit/network/proofs, without a process for each
+    ]:  # tests/unit/network/proofs changes every byte, without a subprocess for each
         changed = (
             document[:at] + (b"1" if document[at : at + 1] == b"0" else b"0") + document[at + 1 :]
         )

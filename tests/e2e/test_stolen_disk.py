@@ -1,4 +1,6 @@
-"""Real processes: a member's key is changed while it settles, its power fails, and its stolen data folder says nothing."""
+"""A validator rotates its storage key under load and loses power, and its stolen data directory
+reveals nothing.
+"""
 
 import asyncio
 import json
@@ -17,7 +19,9 @@ AMOUNT = "7654.32"
 
 
 async def pay_somebody(network: LocalNetwork) -> list[bytes]:
-    """Open an account, fund it, move money on; everything of it that a thief would like to read."""
+    """Open and fund an account, pay from it, and return the values that must not be readable on
+    disk.
+    """
     token = network.token("bank-a")
     async with Wallet(network.folder, keystore_signer(network, "bank-a"), token=token) as bank:
         customer = LocalSigner.generate()
@@ -30,7 +34,7 @@ async def pay_somebody(network: LocalNetwork) -> list[bytes]:
 
 
 def known_of(network: LocalNetwork) -> list[bytes]:
-    """What stands in the papers of the network: names, accounts, keys."""
+    """Return the names, accounts and keys from the network's configuration files."""
     document = network.document
     genesis = json.loads((network.folder / "genesis.json").read_text())
     names = [str(entry["name"]).encode() for entry in document["participants"]]
@@ -93,7 +97,7 @@ async def test_a_member_changes_its_key_while_it_settles_and_its_stolen_folder_s
 
     network.kill("bank-b")
     assert readable(node / "data", known + more) == set()
-    # The papers beside it, by the same search, are full of it.
+    # Control: the same search finds these values in the unencrypted configuration files.
     assert len(readable(network.folder / "nodes", known)) >= 8
 
     (node / "keys" / "storage.key").rename(node / "keys" / "old.key")

@@ -1,4 +1,6 @@
-"""Payments that wait for a person, on real nodes and with the SDK: what a customer, a bank's officers and a payee are told."""
+"""Held payments on real nodes, as the payer, the bank's reviewers and the payee see them through
+the SDK.
+"""
 
 import json
 import subprocess
@@ -26,11 +28,15 @@ LIMITS = {
     ]
 }  # fmt: skip
 LAPSES_S = 20
-"""Time enough to order a payment on a busy machine. It passes while the tests before the lapse run."""
+"""Long enough to order a payment on a busy machine. It elapses while the tests before the expiry
+test run.
+"""
 
 
 class Stage:
-    """A network at the newest level: alice, a customer of bank-a, may send 100.00 at once, and asks a person for more."""
+    """A network at the latest protocol level. Alice, a bank-a customer, needs a review for payments
+    above 100.00.
+    """
 
     def __init__(self, net: RunningNetwork) -> None:
         self.net = net
@@ -162,7 +168,7 @@ def test_an_officer_works_at_the_terminal(stage: Stage) -> None:
         return json.loads(run.stdout)
 
     listed, ends_s = dict[str, Any](), time.monotonic() + 120
-    while waits.reference.digest.hex() not in listed:  # the books may follow a node that is behind
+    while waits.reference.digest.hex() not in listed:  # the books service may be lagging
         assert time.monotonic() < ends_s, listed
         listed = {each["digest"]: each for each in tallystick("waiting", "list")["waiting"]}
     case = listed[waits.reference.digest.hex()]
@@ -185,7 +191,7 @@ def test_a_payment_passes_once_the_approved_service_has_scored_it(stage: Stage) 
         assert isinstance(governor.change({"role": [role]}), Settled)
     key = (
         LocalSigner.generate()
-    )  # an account of its own: what others sent today counts against their limits
+    )  # a new account, because earlier payments count against the other accounts' limits
     account = net.open_account("bank-a", key)
     net.fund(account, "10.00")
     with (

@@ -1,4 +1,6 @@
-"""docs/guides/review-held-payments.md: a compliance office does what the page says, on real nodes, and reads what it shows."""
+"""The commands in docs/guides/review-held-payments.md run on real nodes and print what the page
+shows.
+"""
 
 import json
 from pathlib import Path
@@ -12,7 +14,7 @@ PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
 
 
-@pytest.mark.timeout(600)  # some thirty processes, one after the other
+@pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
     network.raise_level()
@@ -46,7 +48,7 @@ def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
 
 
 def customer(network: LocalNetwork, name: str) -> tuple[str, ...]:
-    """The options of a new customer of bank-a; the last one is his account."""
+    """Create a bank-a customer and return their CLI options. The last item is the account."""
     (network.folder / f"{name}.password").write_text("words\n")
     (network.folder / f"{name}.password").chmod(0o600)
     secret = ("--password-file", f"{name}.password")

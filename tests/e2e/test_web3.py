@@ -1,4 +1,4 @@
-"""Stock web3.py and eth-account against four real nodes and their books. No object of web3.py is changed or replaced."""
+"""Tests unmodified web3.py and eth-account against four real nodes and a books service."""
 
 import asyncio
 import re
@@ -54,7 +54,7 @@ COMPILED: list[dict[str, Any]] = [
         for name, one, other in (("Approval", "owner", "spender"), ("Transfer", "from", "to"))
     ),
 ]
-"""The interface of a usual ERC-20, as solc writes it."""
+"""The ABI of a typical ERC-20 contract, as solc emits it."""
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +71,7 @@ def books(network: RunningNetwork) -> Iterator[BooksProcess]:
 
 @pytest.fixture(scope="module")
 def bank(network: RunningNetwork, books: BooksProcess) -> Iterator[Web3]:
-    """Bank A's own `Web3`, with its root account's key and 10,000 dollars."""
+    """A `Web3` for bank A, with its root account's key and 10,000 USD."""
     network.fund(network.account("bank-a"), "10000.00")
     account = Account.from_key(network.signer("bank-a").reveal())
     provider = tallystick.web3.Provider(network.folder, account, token=network.token("bank-a"))
@@ -87,7 +87,7 @@ EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
 def test_the_example_of_the_manual_runs_as_it_is_written(
     page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
 ) -> None:
-    """In a folder where the network that `./scripts/demo --keep` leaves is the one of these tests."""
+    """The test network takes the place of the one that `./scripts/demo --keep` leaves behind."""
     found = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
     (example,) = found
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
@@ -106,7 +106,7 @@ def dollars(w3: Any) -> Any:
 
 
 def customer(network: RunningNetwork, bank: str = "bank-b") -> str:
-    """The address of a new customer's key."""
+    """Open an account for a new customer and return the address of its key."""
     signer = LocalSigner.generate()
     network.open_account(bank, signer)
     return Web3.to_checksum_address(signer.address)
@@ -161,7 +161,7 @@ def test_what_would_be_rejected_says_why_when_it_is_estimated(
 def test_a_rejected_payment_has_a_mined_receipt_with_status_0(
     network: RunningNetwork, bank: Web3
 ) -> None:
-    """Whoever names the gas himself has nothing estimated."""
+    """Passing `gas` explicitly skips gas estimation."""
     usd, payee = dollars(bank), customer(network)
     sent = usd.functions.transfer(payee, 10**12).transact({"gas": 21000})
     receipt = bank.eth.wait_for_transaction_receipt(sent)
@@ -170,7 +170,7 @@ def test_a_rejected_payment_has_a_mined_receipt_with_status_0(
 
 
 def test_a_nonce_pays_once_however_often_it_is_sent(network: RunningNetwork, bank: Web3) -> None:
-    """Also by a program that was started again and remembers nothing."""
+    """This also holds for a program that has restarted and kept no state."""
     payee = customer(network)
     nonce = bank.eth.get_transaction_count(bank.eth.accounts[0])
     first = dollars(bank).functions.transfer(payee, 5).transact({"nonce": nonce})
@@ -193,7 +193,9 @@ def test_a_nonce_pays_once_however_often_it_is_sent(network: RunningNetwork, ban
 def test_two_workers_with_a_number_each_make_two_payments(
     network: RunningNetwork, bank: Web3
 ) -> None:
-    """Of the same amount to the same shop, at the same time, while the books stand still for both."""
+    """Both pay the same amount to the same shop concurrently, and see the same state of the books
+    service.
+    """
     payee, key, token = customer(network), network.signer("bank-a"), network.token("bank-a")
     with tallystick.web3.Provider(network.folder, key, token) as provider:
         workers = bank, Web3(provider)
@@ -202,7 +204,7 @@ def test_two_workers_with_a_number_each_make_two_payments(
         for worker, number in zip(workers, numbers, strict=True):
             sent = dollars(worker).functions.transfer(payee, 500).transact({"nonce": number})
             assert worker.eth.wait_for_transaction_receipt(sent)["status"] == 1
-        # Only who has made a payment waits for the books to have it.
+        # Only a provider that made a payment waits for the books service to index it.
         events = dollars(workers[-1]).events.Transfer()
         logs = events.get_logs(from_block=0, argument_filters={"to": payee})
         assert [log["args"]["value"] for log in logs] == [500, 500]
@@ -211,7 +213,9 @@ def test_two_workers_with_a_number_each_make_two_payments(
 def test_a_job_that_another_worker_took_over_is_paid_once_and_told_as_paid(
     network: RunningNetwork, bank: Web3
 ) -> None:
-    """The number was kept with the order. The worker that had asked for it comes back, and must not hear that he has to pay again."""
+    """The nonce was stored with the order. When the original worker returns, it must not be told to
+    pay again.
+    """
     payee, key, token = customer(network), network.signer("bank-a"), network.token("bank-a")
     number = bank.eth.get_transaction_count(bank.eth.accounts[0])
     with tallystick.web3.Provider(network.folder, key, token) as provider:
@@ -226,13 +230,15 @@ def test_a_job_that_another_worker_took_over_is_paid_once_and_told_as_paid(
 def test_an_address_is_paid_for_ever_also_after_its_key_was_replaced(
     network: RunningNetwork,
 ) -> None:
-    """Nodes confirm it by the transaction that opened the account, and a new key's address by the account itself."""
+    """Nodes confirm the old address from the transaction that opened the account, and the new one
+    from the account record.
+    """
     first, second = LocalSigner.generate(), LocalSigner.generate()
     shop = network.open_account("bank-b", first)
     with network.blocking_wallet("bank-b") as bank_b:
         bank_b.replace_keys([second.key], holder=shop)
     key, token = network.signer("bank-a"), network.token("bank-a")
-    with tallystick.web3.Provider(network.folder, key, token) as provider:  # it remembers nobody
+    with tallystick.web3.Provider(network.folder, key, token) as provider:  # empty cache
         w3 = Web3(provider)
         for address in (first.address, second.address, "0x" + shop.hex()):
             sent = dollars(w3).functions.transfer(Web3.to_checksum_address(address), 7).transact()
@@ -298,7 +304,7 @@ def test_a_filter_of_the_provider_loses_and_repeats_nothing_while_the_books_rest
 
 
 def news(w3: Web3, heard: Any, last: int) -> list[Any]:
-    """What is new, once the books have come to the last payment."""
+    """Return the filter's new entries once the books service has indexed the last payment."""
     found: list[Any] = []
     while not found or found[-1]["args"]["value"] < last:
         found += heard.get_new_entries()

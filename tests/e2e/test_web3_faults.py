@@ -1,4 +1,6 @@
-"""Nodes that take a payment and then say nothing, or 503: web3.py gets one hash, and the payee his money once."""
+"""If nodes accept a payment and then hang or return 503, web3.py gets one hash and the payee is
+paid once.
+"""
 
 import asyncio
 import threading
@@ -25,7 +27,9 @@ Fault = Literal["silence", "503"]
 
 
 class BadLine:
-    """Stands between a client and all nodes. What it is told to spoil has reached the node, which has answered."""
+    """A proxy between a client and all nodes that injects faults after the node has processed a
+    request.
+    """
 
     def __init__(self, network: NetworkFile, folder: Path) -> None:
         self._nodes = {each.name: each for each in network.endpoints}
@@ -33,7 +37,7 @@ class BadLine:
         self._pin = make_identity("line", key, certificate, ("127.0.0.1",)).hex()
         self._context = server_context(certificate, key, ())
         self.spoil: list[Fault] = []
-        """One for each of the next submissions."""
+        """The faults to inject, one per upcoming submission."""
         self.spoiled = 0
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
@@ -41,7 +45,7 @@ class BadLine:
         self._port = self._wait(self._start())
 
     def network(self, network: NetworkFile) -> NetworkFile:
-        """The same network, reached through this line."""
+        """Return a copy of the network file that routes through this proxy."""
         entries = tuple(
             EndpointEntry(each.name, f"https://127.0.0.1:{self._port}/{each.name}", self._pin)
             for each in network.endpoints

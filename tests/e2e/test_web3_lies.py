@@ -1,6 +1,8 @@
-"""Books that lie in any field of any answer: a web3.py app hears the truth or an error, and pays whom it means to pay.
+"""If the books service falsifies any response field, a web3.py app gets the truth or an error, and
+pays the intended payee.
 
-The fields are those of the true answers, and the methods are all that there are. So whoever adds one has to say here what holds it.
+The tests cover every method and every field of the real responses, so a new one must be classified
+here.
 """
 
 from collections.abc import Iterator
@@ -36,7 +38,7 @@ PROVEN = {
     "tallystick_payer",
     "tallystick_proofs",
 }
-"""Whose answers are held against receipts and nodes."""
+"""Methods whose responses are verified against receipts and nodes."""
 HARMLESS = {
     "eth_estimateGas": "nothing costs anything, and what is refused here was not paid",
     "eth_feeHistory": "nothing costs anything",
@@ -50,7 +52,7 @@ HARMLESS = {
     "tallystick_assets": "a contract's address follows from the asset's code",
     "tallystick_opened": "nodes look there themselves",
 }
-"""What the books' word is good enough for."""
+"""Methods whose responses can safely be trusted without verification, with the reason."""
 
 
 def test_every_method_that_reads_the_books_is_known_here(network: RunningNetwork) -> None:
@@ -75,7 +77,7 @@ def liar(network: RunningNetwork) -> Iterator[Liar]:
 
 
 class App:
-    """A shop's program, which reads, and its customer's, which pays: both by these books."""
+    """A shop that reads and a customer that pays, both through the malicious books service."""
 
     def __init__(self, network: RunningNetwork, liar: Liar) -> None:
         (books,) = network.file.books
@@ -90,7 +92,7 @@ class App:
         self.usd = self.shop.assets["USD"]
 
     def pay(self, amount: int) -> Any:
-        """The receipt, as the customer has it, once the books know the payment."""
+        """Pay, wait until the payment is indexed, and return the customer's receipt."""
         w3 = Web3(self.customer)
         usd = w3.eth.contract(self.usd, abi=tallystick.web3.ERC20)
         sent = usd.functions.transfer(self.payee, amount).transact()
@@ -98,7 +100,7 @@ class App:
         return w3.eth.wait_for_transaction_receipt(sent)
 
     def ask(self, method: str, *params: Any) -> Any:
-        """The answer as JSON; None for an error."""
+        """Return the JSON result of a request, or None on error."""
         try:
             answer: dict[str, Any] = dict(self.shop.make_request(method, params))  # type: ignore[arg-type]
         except ConnectionError:
@@ -115,7 +117,7 @@ def app(network: RunningNetwork, liar: Liar) -> Iterator[App]:
 
 
 def questions(app: App) -> dict[str, tuple[Any, ...]]:
-    """One of each kind about a payment of 12.50, with whole documents in the answers."""
+    """Return one query of each kind about a payment of 12.50, requesting full objects."""
     paid = app.pay(1250)
     digest, block = paid["transactionHash"].to_0x_hex(), hex(paid["blockNumber"])
     logs = {"fromBlock": block, "toBlock": block, "address": app.usd}
@@ -195,7 +197,9 @@ def test_no_other_way_of_asking_gives_the_books_word(app: App, liar: Liar) -> No
 def test_an_event_of_somebody_elses_payment_is_none_of_ours(
     app: App, liar: Liar, network: RunningNetwork
 ) -> None:
-    """A genuine one, told to whoever asks for what came to him."""
+    """The books service returns a genuine event of another payee to a query for the shop's incoming
+    payments.
+    """
     liar.lie = truth
     ours = "0x" + app.payee[2:].lower().rjust(64, "0")
     other = LocalSigner.generate()
@@ -256,7 +260,9 @@ def test_a_filter_hears_each_event_once_and_passes_over_no_block(app: App, liar:
 def test_books_that_lack_a_new_account_are_asked_again(
     app: App, liar: Liar, network: RunningNetwork
 ) -> None:
-    """No lie: they are a block behind when they are first asked for the payer, and for the payee. Whoever names the gas has nothing estimated."""
+    """The service is honest, but one block behind on the first payer and payee lookups. Explicit
+    `gas` skips estimation.
+    """
     lacking = {"tallystick_payer": REFUSED, "tallystick_payee": REVERTED}
     liar.lie = lambda _, asked, answer: (
         {"error": {"code": lacking.pop(asked["method"]), "message": "There is no such account."}}
@@ -277,7 +283,9 @@ def test_books_that_lack_a_new_account_are_asked_again(
 def test_whoever_is_paid_is_the_one_who_was_meant(
     app: App, liar: Liar, network: RunningNetwork, method: str, field: str
 ) -> None:
-    """The books name bank C in the place of the payee, or of the payer whose address an app shows to others."""
+    """The books service substitutes bank C for the payee, or for the payer whose address an app
+    displays.
+    """
     liar.lie = truth
     thief = "0x" + network.account("bank-c").hex()
     liar.lie = lambda _, asked, answer: (

@@ -23,7 +23,7 @@ from tests.books.process import BooksProcess, ended, started
 
 
 class Door:
-    """`tallystick web3 run`."""
+    """A `tallystick web3 run` process."""
 
     def __init__(self, network: RunningNetwork, books: BooksProcess) -> None:
         self.network = network
@@ -71,7 +71,9 @@ def door(network: RunningNetwork) -> Iterator[Door]:
 
 
 class Payer:
-    """Pays bank B's customer from bank A, and waits until the door knows."""
+    """Pays a customer of bank B from bank A, and waits until the web3 server has seen the
+    payment.
+    """
 
     def __init__(self, door: Door) -> None:
         network = door.network
@@ -173,7 +175,7 @@ def test_filters_go_on_after_a_restart(door: Door, payer: Payer) -> None:
     assert values == [
         11,
         12,
-    ]  # what was told before the restart comes once more, and nothing is lost
+    ]  # events from before the restart are delivered again, and none is lost
     assert len(blocks.get_new_entries()) >= 2
     assert w3.eth.uninstall_filter(heard.filter_id)
     with pytest.raises(Web3RPCError, match="filter not found"):
@@ -181,7 +183,9 @@ def test_filters_go_on_after_a_restart(door: Door, payer: Payer) -> None:
 
 
 async def test_subscriptions_lose_nothing_over_a_restart(door: Door, payer: Payer) -> None:
-    """A program that listens with `async for`, as web3.py's manual has it, and subscribes again from the last block that it heard of."""
+    """The client listens with `async for`, as in the web3.py manual, and resubscribes from the last
+    block that it saw.
+    """
     values: list[int] = []
     heights = [payer.w3.eth.block_number]
 

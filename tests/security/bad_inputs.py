@@ -1,7 +1,8 @@
-"""Every kind of bad transaction with the answer it must get at the HTTP edge, as a table.
+"""A table of every kind of invalid transaction, with the HTTP response that it must get.
 
-The table is made for a `Target`: an address, a token, and an account that may pay. So it runs against an app with fakes behind
-its ports (`test_bad_input_http`) and, with the cases that need a ledger, against a node of a real network (`judge`).
+The table is built for a `Target`: an address, a token, and an account that may pay. It runs against
+an app with fake dependencies (`test_bad_input_http`) and, including the cases that need a ledger,
+against a real node (`judge`).
 """
 
 from collections.abc import Callable, Iterator
@@ -23,42 +24,46 @@ SECP256K1_ORDER: Final = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25
 
 @dataclass(frozen=True)
 class Target:
-    """A node, and somebody who may pay there."""
+    """A node under test, and an account that may pay through it."""
 
     edge: Edge
     token: str
-    """Scope submit, for the participant of `payer`."""
+    """A token with the `submit` scope for the participant of `payer`."""
     chain: int
     digest: Callable[[Transaction], bytes]
     payer: AccountId
     payer_key: PrivateKey
-    """The one key of `payer`."""
+    """The only key of `payer`."""
     creditor: AccountId
     foreign: AccountId
     """An account of another participant."""
     foreign_key: PrivateKey
     now_ms: int
-    """The ledger's time, within a few seconds."""
+    """The ledger's time, accurate to a few seconds."""
     max_validity_ms: int
     asset: str = "USD"
     first_id: int = 900_000
-    """Ids from here on are this table's own."""
+    """Ids from this number up are reserved for this table."""
 
 
 @dataclass(frozen=True)
 class Case:
-    """`codes`: any of these; the status must be `status` when it is refused before ordering."""
+    """An invalid transaction. It must get one of `codes`, and `status` if it is refused before
+    ordering.
+    """
 
     name: str
     raw: bytes
     status: int
     codes: tuple[str, ...]
     needs_ledger: bool = False
-    """True: only a node that executes knows; the answer may be a receipt with the code as its reason."""
+    """If true, only an executing node can detect the problem, and the code may be a receipt's
+    reason.
+    """
 
 
 def draft(target: Target, number: int, **changes: object) -> Transfer:
-    """A transfer without signatures that would be good."""
+    """Return an unsigned transfer that is valid except for `changes`."""
     good = Transfer(
         chain=target.chain,
         lane=0,
@@ -93,7 +98,9 @@ def signed(target: Target, number: int, *keys: PrivateKey, **changes: object) ->
 
 
 def opening(target: Target, number: int, threshold: int, *keys: PrivateKey) -> OpenAccount:
-    """The payer, a root account, opens one that `threshold` of these keys sign for."""
+    """Return a transaction in which the payer, a root account, opens an account that requires
+    `threshold` of `keys`.
+    """
     like = draft(target, number)
     return sign(
         target,
@@ -113,12 +120,12 @@ def opening(target: Target, number: int, threshold: int, *keys: PrivateKey) -> O
 
 
 def good(target: Target, number: int) -> bytes:
-    """A transfer that is received."""
+    """Return a valid encoded transfer."""
     return encode(signed(target, number))
 
 
 def bad_bytes(target: Target) -> Iterator[Case]:
-    """What is no transaction of this network."""
+    """Yield byte strings that are not transactions of this network."""
     raw = good(target, 1)
     lane_at = raw.index(b"\x00", 1 + 1 + 9)
     yield Case("garbage", b"\xde\xad\xbe\xef" * 8, 400, ("MALFORMED",))
@@ -152,7 +159,7 @@ def bad_bytes(target: Target) -> Iterator[Case]:
 
 
 def bad_fields(target: Target) -> Iterator[Case]:
-    """Each field is within its bounds, and together they make no sense."""
+    """Yield transactions whose fields are individually valid but inconsistent with each other."""
     one, two = PrivateKey(b"\x0a" * 32), PrivateKey(b"\x0b" * 32)
     above = encode(opening(target, 7, 3, one, two))
     yield Case("a threshold above the number of keys", above, 400, ("BAD_FIELD",))
@@ -160,7 +167,7 @@ def bad_fields(target: Target) -> Iterator[Case]:
 
 
 def bad_places_and_times(target: Target) -> Iterator[Case]:
-    """For another network or lane, or at the wrong time."""
+    """Yield transactions with the wrong network, lane or time."""
     yield Case(
         "wrong chain", encode(signed(target, 2, chain=target.chain - 1)), 400, ("WRONG_CHAIN",)
     )
@@ -177,7 +184,7 @@ def bad_places_and_times(target: Target) -> Iterator[Case]:
 
 
 def bad_signatures(target: Target) -> Iterator[Case]:
-    """Bytes of the right form that nobody may believe."""
+    """Yield well-formed transactions with invalid signatures."""
     strangers = [PrivateKey(bytes([200 + n]) * 32) for n in range(11)]
     fine = signed(target, 6)
     (one,) = fine.witnesses
@@ -211,7 +218,9 @@ def bad_signatures(target: Target) -> Iterator[Case]:
 
 
 def bad_for_the_ledger(target: Target) -> Iterator[Case]:
-    """Good bytes that only a node with the ledger can refuse, before ordering or by a receipt."""
+    """Yield valid transactions that only a node with a ledger can refuse, before ordering or with a
+    receipt.
+    """
     stranger = PrivateKey(b"\xc8" * 32)
     unknown = AccountId(b"\xee" * 20)
     yield Case(
@@ -246,7 +255,7 @@ def all_cases(target: Target) -> tuple[Case, ...]:
 
 
 def judge(target: Target, case: Case, wait: str = "final") -> str | None:
-    """Submit one case; a sentence if the answer is not the right one."""
+    """Submit one case. Return an error message if the response is wrong, otherwise None."""
     reply = target.edge.submit(target.token, case.raw, wait=wait)
     code, status = reply.code, reply.status
     if case.needs_ledger and status == 200:
@@ -258,7 +267,7 @@ def judge(target: Target, case: Case, wait: str = "final") -> str | None:
 
 
 def reason_of(reply: Reply) -> str | None:
-    """The reason of the one result: refused, or in its receipt."""
+    """Return the reason code of the only result, from its refusal or its receipt."""
     (result,) = reply.document["results"]
     if result["state"] == "final":
         reason: str | None = result["receipt"]["outcome"]["reason"]
@@ -267,7 +276,9 @@ def reason_of(reply: Reply) -> str | None:
 
 
 def judge_reused_id(target: Target, number: int = 30) -> str | None:
-    """The same (account, id) with another content: the first stands, the second has ID_TAKEN. Needs a ledger."""
+    """Check that reusing an id with different content gives ID_TAKEN and leaves the first payment
+    intact. Requires a ledger.
+    """
     first = target.edge.submit(target.token, good(target, number), wait="final")
     if first.status != 200 or reason_of(first) is not None:
         return f"the first payment did not settle: {first.body[:300]!r}"
@@ -278,7 +289,9 @@ def judge_reused_id(target: Target, number: int = 30) -> str | None:
 
 
 def judge_too_few_signatures(target: Target, number: int = 40) -> str | None:
-    """An account of two keys that must both sign: one of them moves nothing and takes no id. Needs a ledger."""
+    """Check that one signature on a 2-of-2 account moves no money and consumes no id. Requires a
+    ledger.
+    """
     both = PrivateKey(b"\x0a" * 32), PrivateKey(b"\x0b" * 32)
 
     def final(transaction: Transaction) -> Reply:
@@ -295,7 +308,7 @@ def judge_too_few_signatures(target: Target, number: int = 40) -> str | None:
 
 
 def judge_all(target: Target) -> list[str]:
-    """Run the whole table against a real node; sentences about wrong answers."""
+    """Run the whole table against a real node and return a message for each wrong response."""
     found = [sentence for case in all_cases(target) if (sentence := judge(target, case))]
     with_a_story = judge_reused_id(target), judge_too_few_signatures(target)
     return found + [sentence for sentence in with_a_story if sentence]

@@ -1,6 +1,7 @@
-"""A plain HTTPS client for tests at the edge: it sends what it is told, good or bad, and says what came back.
+"""A minimal HTTPS client that sends arbitrary requests, valid or not, and returns the raw response.
 
-It takes an address and a certificate, so the same tests run against an app with fakes behind its ports and against a real node.
+It needs only an address and a certificate, so the same tests run against an app with fake
+dependencies and against a real node.
 """
 
 import http.client
@@ -19,7 +20,7 @@ class Reply:
     headers: Mapping[str, str]
     body: bytes
     cookies: tuple[str, ...] = ()
-    """Each Set-Cookie header; `headers` has the last one."""
+    """All Set-Cookie headers. `headers` has only the last one."""
 
     @property
     def document(self) -> Any:
@@ -27,14 +28,14 @@ class Reply:
 
     @property
     def code(self) -> str | None:
-        """The problem's code, None for an answer that is none."""
+        """The error code of a problem response, or None for any other response."""
         if self.headers.get("content-type", "").startswith("application/problem+json"):
             return str(self.document["code"])
         return None
 
 
 class Edge:
-    """One node's HTTPS address."""
+    """An HTTPS client for one node."""
 
     def __init__(self, host: str, port: int, certificate_pem: str, timeout_s: float = 20.0) -> None:
         self.host = host
@@ -84,6 +85,6 @@ class Edge:
         return self.call("POST", "/v1/transactions", body, token, {"Content-Type": kind})
 
     def connect(self) -> ssl.SSLSocket:
-        """A bare TLS connection, for bytes that are no HTTP."""
+        """Open a raw TLS connection for sending non-HTTP data."""
         bare = socket.create_connection((self.host, self.port), timeout=self.timeout_s)
         return self.context().wrap_socket(bare)

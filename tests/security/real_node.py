@@ -1,6 +1,7 @@
-"""One real member (and, if wanted, its observer) in this process: LevelDB, TLS, PBFT of one, everything but other machines.
+"""Runs one real validator, and optionally its observer, in this process with LevelDB, TLS and
+single-node PBFT.
 
-Founded as `tallystick network init` does it, on ports that the operating system chooses.
+The network is created as by `tallystick network init`, on ports chosen by the operating system.
 """
 
 import asyncio
@@ -30,7 +31,9 @@ T = TypeVar("T")
 
 
 class RealNetwork:
-    """A context manager: a founded folder with one running member; participants central-bank, bank-a, bank-b."""
+    """Context manager for a network with one running validator and the participants central-bank,
+    bank-a and bank-b.
+    """
 
     def __init__(self, folder: Path, parameters: Parameters = USUAL_PARAMETERS) -> None:
         self.folder = folder
@@ -75,7 +78,7 @@ class RealNetwork:
         self.wait(end())
 
     def start_observer(self) -> Edge:
-        """The regulator's observer, which dials the member."""
+        """Start the regulator's observer, which connects to the validator."""
         config = load_config(self.folder / "observers" / "regulator" / "node.toml")
         peer = replace(config.peers[0], port=self.member.links.port)
         return self.edge_of(
@@ -101,7 +104,7 @@ class RealNetwork:
         return PrivateKey(keystore.decrypt(document, (wallets / f"{name}.password").read_text()))
 
     def target(self) -> Target:
-        """Bank A pays bank B."""
+        """Return a target in which bank A pays bank B."""
         return Target(
             edge=self.edge,
             token=self.token("bank-a"),
@@ -117,7 +120,9 @@ class RealNetwork:
         )
 
     def issue(self, amount_minor: int, number: int = 1) -> bytes:
-        """The central bank's signed issue to bank A's root account."""
+        """Return a signed transaction in which the central bank issues funds to bank A's root
+        account.
+        """
         validity_ms = self.network.genesis.parameters.max_validity_ms
         until_ms = time.time_ns() // 1_000_000 + min(60_000, validity_ms // 2)
         draft = Issue(

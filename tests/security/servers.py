@@ -165,7 +165,7 @@ def _gateway(folder: Path, stage: BooksStage, stack: ExitStack) -> web.Applicati
     parts = ApiParts(ALDER, hub.database, *workers, CollectorRegistry(), 1, token_file)
 
     async def handover(_: web.Request) -> web.Response:
-        """Stands in for the handler that authenticates other banks by their sealed envelopes."""
+        """Replace the handler that authenticates other banks by their encrypted envelopes."""
         return web.Response(status=204)
 
     return make_iso_app(parts, stage.front, handover)
