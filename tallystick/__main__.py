@@ -71,31 +71,7 @@ def _mount_node() -> None:
     module is missing.
     """
     try:
-        from tallystick.cli import (
-            books_app,
-            doctor,
-            edge_app,
-            fraud_app,
-            install_hub,
-            ledger_app,
-            list_evidence,
-            make_card,
-            network_app,
-            node_app,
-            observer_app,
-            people_app,
-            prove_message,
-            relay_app,
-            report_account,
-            rules_app,
-            run_iso,
-            send_messages,
-            show_checkpoint,
-            trust_card,
-            web3_app,
-            why_stalled,
-            write_alarms,
-        )
+        import tallystick.cli as operator_cli
     except ModuleNotFoundError as error:
         if error.name not in ("tallystick.node", "tallystick.cli"):
             raise
@@ -105,32 +81,32 @@ def _mount_node() -> None:
         network.add_typer(protocol_upgrade.app, name="level")
         app.add_typer(network, name="network")
         return
-    network_app.add_typer(protocol_upgrade.app, name="level")
-    network_app.add_typer(edge_app, name="edge")
-    network_app.command("alarms")(write_alarms)
-    app.add_typer(books_app, name="books")
-    app.add_typer(fraud_app, name="fraud")
-    app.add_typer(ledger_app, name="ledger")
-    app.add_typer(network_app, name="network")
-    app.add_typer(node_app, name="node")
-    app.add_typer(observer_app, name="observer")
-    people_app.command("certify")(erasure_certificates.certify)
-    app.add_typer(people_app, name="people")
-    app.add_typer(relay_app, name="relay")
-    app.add_typer(rules_app, name="rules")
-    app.add_typer(web3_app, name="web3")
-    app.command("doctor")(doctor)
-    app.command("why-stalled")(why_stalled)
-    evidence.app.command("list")(list_evidence)
-    iso.app.command("run")(run_iso)
-    iso.app.command("card")(make_card)
-    iso.app.command("trust")(trust_card)
-    iso.app.command("know", hidden=True)(trust_card)
-    iso.app.command("prove")(prove_message)
-    iso.app.command("send")(send_messages)
-    iso.app.command("install")(install_hub)
-    iso.app.command("report")(report_account)
-    checkpoints.app.command("show")(show_checkpoint)
+    operator_cli.network_app.add_typer(protocol_upgrade.app, name="level")
+    operator_cli.network_app.add_typer(operator_cli.edge_app, name="edge")
+    operator_cli.network_app.command("alarms")(operator_cli.write_alarms)
+    app.add_typer(operator_cli.books_app, name="books")
+    app.add_typer(operator_cli.fraud_app, name="fraud")
+    app.add_typer(operator_cli.ledger_app, name="ledger")
+    app.add_typer(operator_cli.network_app, name="network")
+    app.add_typer(operator_cli.node_app, name="node")
+    app.add_typer(operator_cli.observer_app, name="observer")
+    operator_cli.people_app.command("certify")(erasure_certificates.certify)
+    app.add_typer(operator_cli.people_app, name="people")
+    app.add_typer(operator_cli.relay_app, name="relay")
+    app.add_typer(operator_cli.rules_app, name="rules")
+    app.add_typer(operator_cli.web3_app, name="web3")
+    app.command("doctor")(operator_cli.doctor)
+    app.command("why-stalled")(operator_cli.why_stalled)
+    evidence.app.command("list")(operator_cli.list_evidence)
+    iso.app.command("run")(operator_cli.run_iso)
+    iso.app.command("card")(operator_cli.make_card)
+    iso.app.command("trust")(operator_cli.trust_card)
+    iso.app.command("know", hidden=True)(operator_cli.trust_card)
+    iso.app.command("prove")(operator_cli.prove_message)
+    iso.app.command("send")(operator_cli.send_messages)
+    iso.app.command("install")(operator_cli.install_hub)
+    iso.app.command("report")(operator_cli.report_account)
+    checkpoints.app.command("show")(operator_cli.show_checkpoint)
 
 
 def main() -> None:

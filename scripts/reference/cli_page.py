@@ -140,7 +140,8 @@ def _argument_name(argument: Parameter) -> str:
 
 def _argument_usage(argument: Parameter) -> str:
     name = _argument_name(argument)
-    return (name if argument.required else f"[{name}]") + ("..." if argument.nargs == -1 else "")
+    usage = name if argument.required else f"[{name}]"
+    return f"{usage}..." if argument.nargs == -1 else usage
 
 
 def _value(option: Parameter) -> str:

@@ -143,8 +143,7 @@ async def repair_in(
     """Run `repair` in a folder that the caller has already locked."""
     aside = StagingFolder(folder, "repair")
     if aside.ready:
-        kept = aside.exchange()
-        return _result(folder, node, kept, check_vote)
+        return _result(folder, node, aside.exchange(), check_vote)
     source = _opened(folder, node)
     try:
         findings: tuple[Finding, ...] = ()
@@ -179,10 +178,8 @@ async def repair_in(
             ledger = await rebuilding.run(floor, progress)
             _carry_over(promises, floor, ledger, target)
             _verify_rebuilt(target, node, progress, check_vote)
-            without, only_kept = (
-                _without_transactions(target),
-                _only_in(source, target, node.archive),
-            )
+            without = _without_transactions(target)
+            only_kept = _only_in(source, target, node.archive)
         finally:
             target.close()
     finally:
