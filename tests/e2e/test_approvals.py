@@ -23,7 +23,7 @@ def said(network: LocalNetwork, *words: str) -> dict[str, Any]:
 
 
 @pytest.mark.control(
-    "PCI 3.7.6", "an account with several keys pays only if as many people sign as it says"
+    "PCI 3.7.6", "a multi-signature account pays only with the required number of signatures"
 )
 def test_nobody_pays_alone_from_an_account_of_several(network: LocalNetwork, tmp_path: Path) -> None:  # fmt: skip
     password = tmp_path / "password"

@@ -17,7 +17,7 @@ PAYMENTS = 400
 
 
 @pytest.mark.control(
-    "GDPR 32(1)(b)", "nodes that are killed under load lose nothing that was accepted"
+    "GDPR 32(1)(b)", "no accepted payment is lost when nodes are killed under load"
 )
 @pytest.mark.timeout(240)
 async def test_kill_9_of_any_node_under_load_loses_nothing_that_was_accepted(

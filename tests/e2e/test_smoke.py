@@ -71,7 +71,7 @@ async def test_a_bank_gives_a_customer_another_key(network: LocalNetwork) -> Non
         assert isinstance(await customer.pay(to, "5.00", "USD"), Settled)
 
 
-@pytest.mark.control("PCI 10.3.4", "one changed byte of a receipt is found")
+@pytest.mark.control("PCI 10.3.4", "changing one byte of a receipt makes verification fail")
 async def test_a_rejection_is_proven_too_and_a_changed_byte_is_found(
     network: LocalNetwork, tmp_path: Path
 ) -> None:

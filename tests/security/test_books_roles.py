@@ -19,7 +19,7 @@ def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[B
         yield running
 
 
-@pytest.mark.control("GDPR 25(2)", "a customer's app sees that customer's payments alone")
+@pytest.mark.control("GDPR 25(2)", "a customer's application sees only that customer's payments")
 def test_an_app_of_one_customer_sees_nothing_of_the_banks_others(
     stage: BooksStage, day: Everyday
 ) -> None:
@@ -37,7 +37,9 @@ def test_an_app_of_one_customer_sees_nothing_of_the_banks_others(
         assert mine in {party["account"] for party in parties if party is not None}
 
 
-@pytest.mark.control("AML tipping off", "a customer does not learn that a rule stopped his payment")
+@pytest.mark.control(
+    "AML tipping off", "a customer is not told that an AML rule stopped their payment"
+)
 def test_no_word_of_a_rule_reaches_a_customer(stage: BooksStage, day: Everyday) -> None:
     """Why a rule stopped a payment is for the payer's bank and the supervisor: anybody else might tip him off."""
     place = "{}-{}".format(*day.places["ROLLING_TOTAL"])

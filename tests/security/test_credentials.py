@@ -61,7 +61,7 @@ def test_a_broken_key_file_keeps_the_old_keys_and_shows_in_the_metrics(
     assert usable(stage, "jwks.json") == 1
 
 
-@pytest.mark.control("PCI 8.2.5", "whoever is removed is refused at once, without a restart")
+@pytest.mark.control("PCI 8.2.5", "a removed user loses access immediately, without a restart")
 def test_a_principal_that_is_added_gets_in_and_one_that_is_removed_does_not(stage: Stage) -> None:
     new, old = stage.stranger_files, stage.principal_files
     stage.principals.write_text(principal_entry(new[0]))

@@ -97,7 +97,7 @@ def test_a_node_that_does_not_lead_says_so(stage: Stage) -> None:
 
 
 @pytest.mark.control(
-    "PCI 10.2.1.2", "what operators have a running node do is logged with their name"
+    "PCI 10.2.1.2", "operator actions on a running node are logged with the operator's name"
 )
 def test_every_hand_over_is_logged_with_who_asked_and_what_came_of_it(stage: Stage) -> None:
     with structlog.testing.capture_logs() as lines:

@@ -73,7 +73,7 @@ def test_a_token_bound_to_an_account_reads_only_the_records_behind_its_limits(
     assert member.edge.call("GET", f"/v1/records?name={name}", token=token).code == code
 
 
-@pytest.mark.control("PCI 7.3.3", "an interface without declared rights does not start")
+@pytest.mark.control("PCI 7.3.3", "a server does not start if a route has no declared permissions")
 async def test_a_route_without_a_declared_row_stops_the_start(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
 
@@ -93,7 +93,7 @@ def test_a_row_without_a_handler_stops_the_start(tmp_path: Path) -> None:
         make_app(Stage(tmp_path).parts, ROUTES, handlers)
 
 
-@pytest.mark.control("AML supervisor", "a supervisor's node can send nothing")
+@pytest.mark.control("AML supervisor", "a supervisor's node cannot submit transactions")
 def test_an_observer_has_no_submit_route_at_all() -> None:
     assert all(route.method == "GET" for route in observer_routes())
 
@@ -202,8 +202,8 @@ def test_a_bad_token_is_refused_even_beside_a_good_certificate(member: Stage) ->
     assert (reply.status, reply.code) == (401, "UNAUTHENTICATED")
 
 
-@pytest.mark.control("PCI 4.2.1", "clients speak TLS 1.3, and nothing older")
-@pytest.mark.control("PCI 2.2.7", "operators reach a node by TLS 1.3 alone")
+@pytest.mark.control("PCI 4.2.1", "client connections require TLS 1.3")
+@pytest.mark.control("PCI 2.2.7", "operator connections to a node require TLS 1.3")
 def test_a_client_that_speaks_an_older_tls_is_refused(member: Stage) -> None:
     context = member.edge.context()
     context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -326,7 +326,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Serv
         yield running
 
 
-@pytest.mark.control("PCI 7.3.3", "a route without a row in the access table fails the tests")
+@pytest.mark.control("PCI 7.3.3", "the tests fail if a route is missing from the access table")
 @pytest.mark.parametrize("name", ACCESS)
 def test_the_table_lists_exactly_the_routes_that_are_served(
     servers: dict[str, Server], name: str
@@ -339,7 +339,9 @@ def test_every_server_has_a_table_and_every_scope_has_a_caller(servers: dict[str
     assert {caller.scopes for caller in CALLERS.values() if caller} >= set(Scope)
 
 
-@pytest.mark.control("PCI 7.2.1", "each kind of token opens the routes that it needs, and no more")
+@pytest.mark.control(
+    "PCI 7.2.1", "each kind of token grants access only to the routes that it needs"
+)
 @pytest.mark.parametrize(
     ("name", "route"), [(name, route) for name, table in ACCESS.items() for route in table]
 )

@@ -47,9 +47,7 @@ def told(log: io.StringIO, request_id: str) -> list[dict[str, Any]]:
     return [line for line in lines if line.get("request_id") == request_id]
 
 
-@pytest.mark.control(
-    "PCI 10.2.2", "of each payment, the log has who sent it, when, and how it ended"
-)
+@pytest.mark.control("PCI 10.2.2", "the log records each payment's sender, time and outcome")
 def test_a_settled_payment_is_found_with_its_block(stage: Stage, log: io.StringIO) -> None:
     submit(stage, "order-1", stage.settled)
     (line,) = told(log, "order-1")
@@ -58,7 +56,7 @@ def test_a_settled_payment_is_found_with_its_block(stage: Stage, log: io.StringI
     assert {"timestamp", "level", "id"} <= line.keys()
 
 
-@pytest.mark.control("PCI 10.2.2", "of a refused payment, the log has the reason")
+@pytest.mark.control("PCI 10.2.2", "the log records the reason for each refused payment")
 def test_a_refused_payment_is_found_with_the_reason(stage: Stage, log: io.StringIO) -> None:
     submit(stage, "order-2", transfer_of(OTHER, OWN, 7))
     (line,) = told(log, "order-2")
@@ -80,7 +78,7 @@ def test_of_many_payments_the_log_says_how_many_got_how_far(stage: Stage, log: i
     assert (line["reasons"], line["heights"]) == ({"FOREIGN_ACCOUNT": 1}, [1])
 
 
-@pytest.mark.control("PCI 6.2.4", "no text becomes a line of the log")
+@pytest.mark.control("PCI 6.2.4", "user input cannot forge a log line")
 def test_a_name_with_a_line_of_its_own_in_it_forges_none(stage: Stage, log: io.StringIO) -> None:
     forged = 'x\n{"event": "submitted", "request_id": "order-5"}'
     submit(stage, "order-4", stage.settled, token=stage.issuer.token("submit", 2, sub=forged))

@@ -229,7 +229,7 @@ async def test_a_peer_that_goes_and_comes_back_is_down_and_up_again(stage: Stage
     await ears.until(lambda: ears.frames == [(1, pack(Channel.CONSENSUS, b"heard"))])
 
 
-@pytest.mark.control("PCI 4.2.1", "nodes accept the keys that they were told of, and no other")
+@pytest.mark.control("PCI 4.2.1", "nodes accept connections only from peers with pinned keys")
 async def test_a_key_that_nobody_pinned_may_not_dial(stage: Stage) -> None:
     _, ears = await stage.start(2, (1,))
     stage.identity(9)
@@ -251,7 +251,7 @@ async def test_without_a_client_certificate_nothing_is_heard(stage: Stage) -> No
     await _open_to_its_peer(stage)
 
 
-@pytest.mark.control("PCI 4.2.1", "nodes speak TLS 1.3 with each other, and nothing older")
+@pytest.mark.control("PCI 4.2.1", "connections between nodes require TLS 1.3")
 async def test_tls_1_2_is_not_spoken(stage: Stage) -> None:
     await stage.start(2, (1,))
 

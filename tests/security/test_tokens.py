@@ -194,7 +194,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         yield stage
 
 
-@pytest.mark.control("PCI 8.3.1", "nobody gets in without a good token or certificate")
+@pytest.mark.control("PCI 8.3.1", "access requires a valid token or certificate")
 @pytest.mark.parametrize("name", sorted(name for name in BAD if name != "a space inside"))
 def test_a_bad_token_gets_401_at_the_edge_and_its_bytes_are_not_echoed(
     stage: Stage, name: str

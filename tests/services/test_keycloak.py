@@ -78,7 +78,9 @@ async def test_an_app_gets_its_own_token_and_reads_its_bank_s_account(town: Town
     assert await town.reads(AppToken.load(town.bank.app))
 
 
-@pytest.mark.control("PCI 8.6.3", "an app's stolen token is worth nothing without its certificate")
+@pytest.mark.control(
+    "PCI 8.6.3", "a stolen certificate-bound token is unusable without its certificate"
+)
 async def test_a_token_that_is_bound_to_a_certificate_is_worth_nothing_without_it(
     town: Town,
 ) -> None:
@@ -89,7 +91,8 @@ async def test_a_token_that_is_bound_to_a_certificate_is_worth_nothing_without_i
 
 
 @pytest.mark.control(
-    "PCI 8.4.2", "people sign in to the books' pages at their bank's issuer, with a second factor"
+    "PCI 8.4.2",
+    "users sign in to the web interface through their bank's identity provider, with a second factor",
 )
 def test_a_person_signs_in_with_a_second_factor_and_out_at_both_places(town: Town) -> None:
     if shutil.which("chromium") is None:

@@ -130,7 +130,7 @@ def test_every_document_that_a_newcomer_looks_for_is_there() -> None:
     assert (ROOT / "consensus" / "pbft" / "DIVERGENCE.md").is_file()
 
 
-@pytest.mark.control("PCI 6.3.2", "packages are installed by their hashes")
+@pytest.mark.control("PCI 6.3.2", "dependencies are pinned by hash")
 def test_requirements_are_locked_by_hash() -> None:
     for name, fewest in (
         ("requirements.lock", 40),

@@ -172,7 +172,7 @@ def test_an_observer_is_checked_by_its_own_rules(node: Path) -> None:
     assert (done.exit_code, done.output) == (0, "regulator: no problems found\n")
 
 
-@pytest.mark.control("PCI 4.2.1.1", "`tallystick node check` names certificates that end soon")
+@pytest.mark.control("PCI 4.2.1.1", "`tallystick node check` reports certificates that expire soon")
 def test_what_expires_soon_is_told_and_stops_nothing(node: Path) -> None:
     path, key = node / "keys" / "tls.crt", node / "keys" / "tls.key"
     old = x509.load_pem_x509_certificate(path.read_bytes())

@@ -232,7 +232,9 @@ def archive(grounds: Grounds, data: Path, monkeypatch: pytest.MonkeyPatch) -> It
         grounds.member.write_text(before)
 
 
-@pytest.mark.control("PCI 10.5.1", "archives keep every payment, and a missing file is named")
+@pytest.mark.control(
+    "PCI 10.5.1", "archives retain every payment, and a missing archive file is reported"
+)
 def test_an_archive_is_verified_alone_and_with_its_ledger(grounds: Grounds, archive: Path) -> None:
     both = document("verify", "--config", grounds.member)
     assert both["sound"]
@@ -266,7 +268,7 @@ def test_what_does_not_come_back_is_named_and_is_no_success(
     assert document("verify", "--config", grounds.member, "--level", "execute")["sound"]
 
 
-@pytest.mark.control("PCI 10.3.4", "`tallystick ledger verify` names a changed record")
+@pytest.mark.control("PCI 10.3.4", "`tallystick ledger verify` identifies a modified record")
 def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
     grounds: Grounds,
 ) -> None:
@@ -339,7 +341,7 @@ def test_a_start_on_a_damaged_ledger_ends_with_the_sentence_that_leads_on(
     assert document("verify", "--config", grounds.member)["sound"]
 
 
-@pytest.mark.control("GDPR 32(1)(c)", "a node's backup is restored whole")
+@pytest.mark.control("GDPR 32(1)(c)", "a node's backup can be restored completely")
 def test_an_offline_backup_is_restored_and_the_member_may_not_vote(
     grounds: Grounds, data: Path, tmp_path: Path
 ) -> None:

@@ -72,7 +72,7 @@ def test_what_wallets_read_names_every_node_with_its_key(made: Path) -> None:
     assert [entry["node"] for entry in document["endpoints"]] == [0, 1, 2, 3]
 
 
-@pytest.mark.control("PCI 3.6.1.3", "key files can be read by their owner alone")
+@pytest.mark.control("PCI 3.6.1.3", "key files are readable only by their owner")
 def test_secrets_are_readable_by_their_owner_alone(made: Path) -> None:
     secret = [
         *made.glob("nodes/*/keys/*.key"),

@@ -44,7 +44,7 @@ def pay(place: Town, amount: int, asset: str = "USD", at_ms: int | None = None) 
 # -- R01 --
 
 
-@pytest.mark.control("AML R01", "a payment settles at the limit, and not above it")
+@pytest.mark.control("AML R01", "a payment at the limit settles, and a payment above it does not")
 @pytest.mark.parametrize(
     ("amount", "finding", "reason"),
     [
@@ -64,7 +64,7 @@ def test_the_cap_allows_the_amount_itself_and_not_one_more(
 # -- R04 --
 
 
-@pytest.mark.control("AML R04", "payments of 24 hours settle up to the limit, and not above it")
+@pytest.mark.control("AML R04", "payments settle up to the rolling 24-hour limit, but not above it")
 @pytest.mark.parametrize(
     ("last", "finding", "reason"),
     [
@@ -186,7 +186,7 @@ def test_blocks_of_equal_time_add_up(place: Town) -> None:
 # -- missing limits --
 
 
-@pytest.mark.control("AML missing input", "where a rule has no limit, nothing leaves")
+@pytest.mark.control("AML missing input", "a payment is rejected if a rule has no configured limit")
 def test_without_a_rule_nothing_may_leave_and_the_receipt_says_which_is_missing() -> None:
     only_cap = tuple(RuleEntry(rule, 1, asset, 2, 100) for rule, asset in ((1, "USD"), (4, "EUR")))
     place = town(genesis_of(only_cap))
@@ -253,7 +253,8 @@ def test_the_record_of_rules_does_not_depend_on_their_order_in_genesis() -> None
 
 
 @pytest.mark.control(
-    "AML same decision", "each decision says what was seen, the limit, and what is left"
+    "AML same decision",
+    "each decision records the observed value, the limit and the remaining headroom",
 )
 def test_a_finding_explains_itself(place: Town) -> None:
     sentences = [explain(finding) for finding in pay(place, 501).findings]

@@ -148,7 +148,7 @@ def test_a_limit_can_be_set_for_a_later_height(office: Office) -> None:
     assert [office.pays(11) for _ in range(4)] == [None, None, RejectReason.CAP_PER_PAYMENT, RejectReason.CAP_PER_PAYMENT]  # fmt: skip
 
 
-@pytest.mark.control("PCI 10.2.1.2", "the ledger says who signed each change of a rule")
+@pytest.mark.control("PCI 10.2.1.2", "the ledger records who signed each rule change")
 def test_the_record_says_since_when_a_limit_holds_and_who_signed_it(office: Office) -> None:
     change = office.change(office.limit(700))
     office.said(change)
@@ -285,7 +285,8 @@ def test_roles_and_tiers_are_refused_for_an_account_that_does_not_exist(office: 
 
 
 @pytest.mark.control(
-    "PCI 7.2.2", "limits are the compliance role's to change, members and assets the governor's"
+    "PCI 7.2.2",
+    "only the compliance role changes limits, and only the governor changes validators and assets",
 )
 def test_each_role_decides_what_is_its_own(office: Office) -> None:
     """Once Alice has the compliance role, only she can change limits and tiers. The governor keeps

@@ -245,7 +245,7 @@ def test_who_may_not_decide_does_not_learn_that_a_payment_waits(
     assert len(set(said)) == 1
 
 
-@pytest.mark.control("AML R02", "nobody decides about his own payment")
+@pytest.mark.control("AML R02", "a reviewer cannot release their own payment")
 def test_nobody_lets_his_own_payment_go(place: Town) -> None:
     ledger, root = place.ledger, place.ledger.root(BANK_A)
     (twin,) = opens(place, "a")
@@ -261,7 +261,7 @@ def test_nobody_lets_his_own_payment_go(place: Town) -> None:
     assert end_of(ledger.play(ledger.decides(other, DENY, root, "a"))) == (Cause.DENIED, "DENIED")
 
 
-@pytest.mark.control("AML R02", "above the bank's amount two people decide")
+@pytest.mark.control("AML R02", "payments above the bank's threshold require dual approval")
 def test_two_people_let_go_what_is_larger_than_the_bank_says(place: Town) -> None:
     ledger, root = place.ledger, place.ledger.root(BANK_A)
     one, two, twin = opens(place, "one", "two", "one")

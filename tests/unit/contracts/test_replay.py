@@ -32,7 +32,9 @@ def in_another_process(hash_seed: str) -> object:
     return json.loads(done.stdout)
 
 
-@pytest.mark.control("AML same decision", "the same payments give the same decisions, byte by byte")
+@pytest.mark.control(
+    "AML same decision", "replaying the same payments produces byte-identical decisions"
+)
 def test_the_golden_history_replays_to_the_same_bytes() -> None:
     assert history() == json.loads(GOLDEN.read_text())
 

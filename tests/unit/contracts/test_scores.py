@@ -107,7 +107,9 @@ class Scoring:
 UNSCORED = WAITS, HOLD, NO_SCORE
 
 
-@pytest.mark.control("AML R28", "the rule says what a high fraud score does, and what none does")
+@pytest.mark.control(
+    "AML R28", "the rule defines the outcome for a high fraud score and for a missing score"
+)
 @pytest.mark.parametrize("high_waits", [False, True])
 @pytest.mark.parametrize("none_waits", [False, True])
 def test_the_rule_says_what_follows_from_a_high_score_and_from_none(

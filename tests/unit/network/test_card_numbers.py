@@ -26,7 +26,7 @@ SURROUNDED = (
 )  # fmt: skip
 
 
-@pytest.mark.control("PCI 3.2.1", "card numbers of every issuer are found in any text")
+@pytest.mark.control("PCI 3.2.1", "card numbers from every issuer are detected anywhere in a text")
 @pytest.mark.parametrize("card", CARDS)
 def test_a_card_number_is_found_wherever_it_stands(card: str) -> None:
     for words in SURROUNDED:

@@ -16,7 +16,7 @@ def wheel() -> dict[str, Any]:
     return json.loads(components.of_wheel())
 
 
-@pytest.mark.control("PCI 6.3.2", "a build's list of components has each package that is locked")
+@pytest.mark.control("PCI 6.3.2", "a build's software bill of materials lists every locked package")
 def test_what_always_comes_with_the_package_is_what_is_locked(wheel: dict[str, Any]) -> None:
     lock = (components.ROOT / "requirements.lock").read_text("utf-8")
     locked = dict(re.findall(r"^([a-z0-9-]+)==([^ ;]+)(?= \\$)", lock, re.MULTILINE))
@@ -43,7 +43,7 @@ def test_every_component_has_its_licence_and_a_place_in_the_graph(wheel: dict[st
     assert str(components.ROOT) not in json.dumps(wheel)
 
 
-@pytest.mark.control("PCI 6.3.2", "the list has files of others that lie in the source")
+@pytest.mark.control("PCI 6.3.2", "the software bill of materials lists vendored third-party files")
 def test_the_files_of_others_are_listed_as_the_manual_has_them(wheel: dict[str, Any]) -> None:
     manual = (components.ROOT / "docs/guides/web-interface.md").read_text("utf-8")
     listed = set()

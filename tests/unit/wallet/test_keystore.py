@@ -56,7 +56,7 @@ def test_eth_account_opens_our_files_and_we_open_its(document: dict[str, Any]) -
     assert LocalSigner(SECRET).address == Account.from_key(SECRET).address[2:].lower()
 
 
-@pytest.mark.control("PCI 8.3.2", "a payer's key does not open with another password")
+@pytest.mark.control("PCI 8.3.2", "a payer's key cannot be decrypted with a wrong password")
 @pytest.mark.parametrize("wrong", ["", "Correct horse", "correct horse "])
 def test_a_wrong_password_does_not_open(document: dict[str, Any], wrong: str) -> None:
     with pytest.raises(BadKeystore):

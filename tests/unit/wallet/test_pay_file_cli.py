@@ -84,7 +84,7 @@ def test_a_dry_run_refuses_what_a_run_would_refuse(desk: Desk) -> None:
     assert desk.node.asked == []
 
 
-@pytest.mark.control("PCI 3.2.1", "payment files with a card number are refused")
+@pytest.mark.control("PCI 3.2.1", "payment files that contain a card number are rejected")
 def test_a_card_number_is_no_id_unless_it_was_paid_before(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -132,7 +132,7 @@ def test_who_repeats_a_payment_long_after_the_badge_has_ended_still_reads_the_re
 
 @pytest.mark.control(
     "GDPR 5(1)(c)",
-    "what a payment is for stays off the ledger, where a random-looking number stands for it",
+    "a payment's purpose stays off the ledger, which stores only a pseudorandom reference",
 )
 def test_two_requests_for_the_same_order_have_nothing_in_common_on_the_ledger() -> None:
     shop = wallet_of(BANK_B)
@@ -176,7 +176,7 @@ def test_a_donation_takes_any_amount_as_often_as_somebody_gives() -> None:
         amount_to_pay(fixed, "12.00", {"USD": 2})
 
 
-@pytest.mark.control("PCI 3.2.1", "payment requests with a card number are not made")
+@pytest.mark.control("PCI 3.2.1", "payment requests that contain a card number cannot be created")
 def test_a_request_with_a_card_number_is_not_made_but_an_earlier_one_is_read() -> None:
     shop = wallet_of(BANK_B)
     with pytest.raises(NotSent, match="payment card number"):

@@ -192,7 +192,7 @@ def test_promtool_finds_no_fault_in_the_rules(tmp_path: Path) -> None:
     assert f"{len(ALARMS) + 1} rules found" in run.stdout
 
 
-@pytest.mark.control("PCI 10.7.2", "each alarm fires when its part fails")
+@pytest.mark.control("PCI 10.7.2", "each alert fires when the component that it monitors fails")
 @NEEDS_PROMTOOL
 def test_each_alarm_fires_on_its_own_trouble_alone_and_none_on_a_healthy_network(
     tmp_path: Path,

@@ -71,7 +71,7 @@ def test_a_peer_that_knows_us_and_has_our_time_is_well(known: dict[str, Identity
 
 
 @pytest.mark.control(
-    "PCI 10.6.1", "`tallystick doctor` names a clock that differs from other banks'"
+    "PCI 10.6.1", "`tallystick doctor` reports a clock that differs from other banks' clocks"
 )
 @pytest.mark.parametrize(("off_s", "word"), [(5.0, "ahead of ours"), (-5.0, "behind ours")])
 def test_a_clock_that_differs_is_to_be_mended(

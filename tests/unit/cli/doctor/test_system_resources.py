@@ -60,7 +60,7 @@ def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
             assert "could not be checked" in finding.says
 
 
-@pytest.mark.control("PCI 10.6.1", "`tallystick doctor` names a clock that nobody keeps")
+@pytest.mark.control("PCI 10.6.1", "`tallystick doctor` reports a clock that is not synchronised")
 def test_a_clock_that_nobody_keeps_is_to_be_mended() -> None:
     assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.MEND
     assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.MEND

@@ -109,7 +109,9 @@ def test_every_service_is_as_closed_as_one_with_a_network_can_be(
         assert said.returncode == 0, said.stdout
 
 
-@pytest.mark.control("PCI 7.2.5", "a node's service may write its ledger and nothing else")
+@pytest.mark.control(
+    "PCI 7.2.5", "a node's system service can write only its ledger and its double-sign guard"
+)
 def test_a_member_writes_its_ledger_and_its_guard_and_nothing_else(
     founded: Path, member: Service
 ) -> None:
@@ -122,7 +124,7 @@ def test_a_member_writes_its_ledger_and_its_guard_and_nothing_else(
     }  # fmt: skip
 
 
-@pytest.mark.control("PCI 7.2.5", "the books run as another user than nodes")
+@pytest.mark.control("PCI 7.2.5", "the books service runs as a different user from the nodes")
 def test_books_run_as_another_user_who_may_not_read_a_nodes_keys(founded: Path) -> None:
     users = {service.kind: service.user for service in every(founded)}
     assert users["books"] == users["web3"] != users["node"] == users["observer"]

@@ -148,7 +148,9 @@ def test_the_examples_of_the_iban_registry_are_ibans(iban: str) -> None:
     assert identifier_codes.iban_fault(iban[:-1] + ("1" if iban[-1] != "1" else "2")) is not None
 
 
-@pytest.mark.control("PCI 3.4.1", "messages about a refused card number show its last four digits")
+@pytest.mark.control(
+    "PCI 3.4.1", "error messages show only the last four digits of a rejected card number"
+)
 def test_a_card_number_is_shown_in_no_fault_whatever_the_rule() -> None:
     number = "4111 1111 1111 1111"
     extra = f"<SplmtryData><Envlp><Note xmlns='urn:x'>{number}</Note></Envlp></SplmtryData></FIToFICstmrCdtTrf>"

@@ -40,7 +40,7 @@ def test_a_long_lag_is_said_once_and_its_end_once() -> None:
 
 @pytest.mark.control(
     "PCI 11.5.2",
-    "a supervisor's node says if its own calculation differs from what the banks signed",
+    "a supervisor's node reports when its own execution differs from what the banks signed",
 )
 async def test_a_failing_disk_ends_the_process_and_a_divergence_does_not() -> None:
     now = [Following()]

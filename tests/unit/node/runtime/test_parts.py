@@ -73,7 +73,7 @@ def test_a_sealed_signer_never_signs_again(tmp_path: Path) -> None:
         signer.sign(b"message")
 
 
-@pytest.mark.control("PCI 3.6.1.3", "a node does not start with a key file that others may read")
+@pytest.mark.control("PCI 3.6.1.3", "a node does not start if other users can read its key file")
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o601])
 def test_a_key_file_that_others_may_touch_is_refused_with_the_command_that_helps(
     tmp_path: Path, mode: int
@@ -201,7 +201,7 @@ def test_workers_are_bounded(make: Callable[[int], PoolVerifiers]) -> None:
 # Redaction and logs ---------------------------------------------------------------------------------
 
 
-@pytest.mark.control("PCI 8.3.2", "secrets do not get into logs")
+@pytest.mark.control("PCI 8.3.2", "secrets are redacted from logs")
 def test_secrets_are_blotted_out_by_name_and_by_form() -> None:
     shown = plain(
         {

@@ -38,7 +38,7 @@ def filled(tmp_path: Path) -> tuple[Path, dict[bytes, bytes]]:
 
 
 @pytest.mark.control(
-    "PCI 3.7.4", "a node changes its key while it works, and the old one opens nothing"
+    "PCI 3.7.4", "a node rotates its key while running, after which the old key decrypts nothing"
 )
 def test_after_rekeying_the_old_key_opens_nothing_and_rows_follow_with_the_nodes_own_writes(
     filled: tuple[Path, dict[bytes, bytes]],
@@ -218,7 +218,7 @@ def test_a_scan_that_began_before_the_keys_changed_ends_well(
 
 
 @pytest.mark.control(
-    "PCI 3.7.5", "a key that was stolen and replaced opens nothing that came later"
+    "PCI 3.7.5", "a stolen key cannot decrypt data written after the key was replaced"
 )
 def test_the_copy_of_an_old_folder_with_its_old_key_does_not_open_what_came_after(
     filled: tuple[Path, dict[bytes, bytes]], tmp_path: Path

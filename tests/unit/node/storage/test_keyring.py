@@ -148,7 +148,7 @@ def test_one_file_of_two_is_enough_and_the_other_is_mended(tmp_path: Path) -> No
         assert Keyring.open(tmp_path, [OLD]).data_keys == wanted
 
 
-@pytest.mark.control("PCI 3.7.7", "a changed keyring is refused")
+@pytest.mark.control("PCI 3.7.7", "a modified keyring is rejected")
 def test_both_files_with_any_one_byte_changed_are_refused_or_say_the_same(tmp_path: Path) -> None:
     wanted = ring_with(tmp_path, 1).data_keys
     whole = (tmp_path / FILES[0]).read_bytes()
@@ -302,7 +302,7 @@ print("good")
 """
 
 
-@pytest.mark.control("PCI 3.6.1.2", "the key that encrypts data keys may lie in a PKCS#11 token")
+@pytest.mark.control("PCI 3.6.1.2", "the key-encryption key can be stored in a PKCS#11 token")
 def test_a_key_in_a_token_opens_what_the_same_key_in_a_file_does(tmp_path: Path) -> None:
     pytest.importorskip("pkcs11", reason="python-pkcs11 is not installed")
     if not MODULE.exists():

@@ -84,11 +84,14 @@ def _unhexed(data: bytes) -> bytes:
 
 
 @pytest.mark.control(
-    "PCI 3.5.1", "a copied data folder of a node holds no readable name, account or amount"
+    "PCI 3.5.1", "a copy of a node's data directory contains no readable names, accounts or amounts"
 )
-@pytest.mark.control("PCI 3.5.1.2", "each row is encrypted by the program, whatever the disk does")
 @pytest.mark.control(
-    "GDPR 32(1)(a)", "a copied data folder of a node holds no readable name, account or amount"
+    "PCI 3.5.1.2", "the application encrypts each row, independently of disk encryption"
+)
+@pytest.mark.control(
+    "GDPR 32(1)(a)",
+    "a copy of a node's data directory contains no readable names, accounts or amounts",
 )
 def test_a_stolen_folder_says_nothing_of_a_ledger_and_the_node_reads_all_of_it(
     tmp_path: Path, ledger: tuple[Lab, dict[bytes, bytes]]
@@ -366,7 +369,7 @@ def test_a_copied_machine_draws_other_salts(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.control("PCI 3.7.4", "a data key encrypts no more rows than its bound")
+@pytest.mark.control("PCI 3.7.4", "a data key never encrypts more rows than its limit")
 def test_a_key_never_serves_more_rows_than_its_bound() -> None:
     names = row_encryption.RowKeyHasher(bytes(32), frozenset())
     with pytest.raises(InvariantError, match="exceeds the safe limit"):

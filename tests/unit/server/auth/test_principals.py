@@ -66,7 +66,7 @@ def test_a_wrong_line_is_named(
         load(tmp_path, good.replace(old, new))
 
 
-@pytest.mark.control("PCI 8.2.1", "two users cannot have the same key")
+@pytest.mark.control("PCI 8.2.1", "two users cannot share a key")
 def test_one_key_is_one_principal(tmp_path: Path, good: str) -> None:
     with pytest.raises(ValueError, match="two principals have the same key"):
         load(tmp_path, good + good.replace("treasury", "desk"))

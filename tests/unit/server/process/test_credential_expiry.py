@@ -34,7 +34,7 @@ def token(claims: object) -> bytes:
 
 
 @pytest.mark.control(
-    "PCI 4.2.1.1", "nodes tell 90, 30 and 7 days before a certificate or token ends"
+    "PCI 4.2.1.1", "nodes warn 90, 30 and 7 days before a certificate or token expires"
 )
 def test_each_step_towards_the_end_is_told_once() -> None:
     now_s, end_s = NOW_S, NOW_S + 100 * DAY_S

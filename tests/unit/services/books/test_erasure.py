@@ -62,7 +62,8 @@ def traces(*contents: bytes) -> list[str]:
 
 
 @pytest.mark.control(
-    "GDPR 17", "somebody is erased, and found in no database, log, cache, topic, backup or log file"
+    "GDPR 17",
+    "an erased data subject appears in no database, log, cache, topic, backup or log file",
 )
 async def test_whoever_is_erased_is_found_nowhere_and_others_are_as_they_were(
     bank, vault, url, tmp_path, capfd
@@ -106,7 +107,7 @@ async def test_whoever_is_erased_is_found_nowhere_and_others_are_as_they_were(
 
 
 @pytest.mark.control(
-    "GDPR 17", "an old backup of the store opens for others, and not for whoever was erased"
+    "GDPR 17", "an old backup stays readable for other data subjects, but not for an erased one"
 )
 async def test_an_old_backup_opens_for_others_and_not_for_him(bank, vault, tmp_path, url):
     if not url.startswith("sqlite"):
@@ -122,7 +123,10 @@ async def test_an_old_backup_opens_for_others_and_not_for_him(bank, vault, tmp_p
     await old.close()
 
 
-@pytest.mark.control("AML keep", "whoever has to be kept is not erased, and the duty is named")
+@pytest.mark.control(
+    "AML keep",
+    "erasure is refused while a retention obligation applies, and the obligation is reported",
+)
 async def test_the_duty_to_keep_a_hold_and_a_balance_are_named(bank, vault):
     books, _, _ = bank
     [person] = vault.meant("Max Muster")
@@ -137,7 +141,7 @@ async def test_the_duty_to_keep_a_hold_and_a_balance_are_named(bank, vault):
     assert len((await known_about(books, KINDS, person)).obstacles(5, LATER)) == 1
 
 
-@pytest.mark.control("GDPR 15", "somebody is shown everything that is known about him")
+@pytest.mark.control("GDPR 15", "a data subject can be shown all data stored about them")
 async def test_everything_is_shown_to_him(bank, vault):
     books, erika, _ = bank
     [person] = vault.meant("de89370400440532013000")

@@ -33,8 +33,8 @@ def erase(vault, *people):
     )
 
 
-@pytest.mark.control("PCI 3.5.1", "what is about people is encrypted in the bank's store")
-@pytest.mark.control("GDPR 32(1)(a)", "what is about people is encrypted in the bank's store")
+@pytest.mark.control("PCI 3.5.1", "personal data is encrypted in the bank's store")
+@pytest.mark.control("GDPR 32(1)(a)", "personal data is encrypted in the bank's store")
 def test_what_is_sealed_opens_in_another_process_for_its_purpose_alone(vault, another):
     erika, max_ = vault.persons([["iban:DE1"], ["iban:DE2"]])
     sealed = vault.seal([erika, max_], b"Miete", "reference")
@@ -46,7 +46,9 @@ def test_what_is_sealed_opens_in_another_process_for_its_purpose_alone(vault, an
             vault.open(people, sealed, purpose)
 
 
-@pytest.mark.control("GDPR 17", "after somebody's key is destroyed, nothing about him opens")
+@pytest.mark.control(
+    "GDPR 17", "a data subject's records cannot be decrypted after their key is destroyed"
+)
 def test_whoever_is_erased_takes_along_what_concerned_others_too(vault, another):
     erika, max_ = vault.persons([["iban:DE1"], ["iban:DE2"]])
     both, his = vault.seal_many([([erika, max_], b"rent", "m"), ([max_], b"his own", "m")])
@@ -147,9 +149,10 @@ async def test_work_on_the_store_asks_the_vault_in_its_midst(vault, server):
     await store.close()
 
 
-@pytest.mark.control("PCI 3.5.1.1", "texts are found again by keyed hashes, whose keys are renewed")
+@pytest.mark.control("PCI 3.5.1.1", "searches use keyed hashes whose keys are rotated")
 @pytest.mark.control(
-    "GDPR 4(5)", "the search index holds tokens that mean nothing once its secrets are renewed"
+    "GDPR 4(5)",
+    "the search index stores tokens that become meaningless when its secrets are rotated",
 )
 def test_equal_texts_have_equal_tokens_until_the_secrets_are_renewed(vault, another):
     [first] = vault.tokens("Invoice 77", "reference")

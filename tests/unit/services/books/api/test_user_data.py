@@ -97,7 +97,7 @@ def test_a_bank_finds_its_payment_by_what_it_calls_it(stage, day):
     assert seen["reference"] is None
 
 
-@pytest.mark.control("PCI 3.2.1", "references and notes with a card number are refused")
+@pytest.mark.control("PCI 3.2.1", "references and notes that contain a card number are rejected")
 def test_no_card_number_is_kept(stage, day):
     bank, account = stage.bank(day.alice), day.alice.account
     path = f"/v1/payments/{account.hex()}/{'ab' * 32}/notes"

@@ -103,7 +103,9 @@ def test_the_tier_of_a_customer_is_told_to_his_bank_and_to_no_other(ask: Ask) ->
         ask(decisions, birch, WantedChanges(account=alice))
 
 
-@pytest.mark.control("AML same decision", "a past day shows the rules of that day")
+@pytest.mark.control(
+    "AML same decision", "a query for a past day shows the rules in force on that day"
+)
 def test_a_past_day_shows_the_limits_tiers_assets_and_roles_of_then(ask: Ask) -> None:
     def cap(look: Look, day: int) -> int:
         limits = then(look, day, limits_now)

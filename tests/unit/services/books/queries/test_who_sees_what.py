@@ -98,7 +98,9 @@ def test_questions_about_an_account_are_for_those_whose_it_is(ask: Ask, kind: st
             assert refused.value.reason is RejectReason.FOREIGN_ACCOUNT
 
 
-@pytest.mark.control("GDPR 25(2)", "each viewer sees the fields that one table allows him")
+@pytest.mark.control(
+    "GDPR 25(2)", "each viewer sees only the fields that the visibility table allows"
+)
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str) -> None:
     viewer = viewers()[kind]
@@ -183,7 +185,9 @@ def test_sums_over_banks_are_for_supervisors_and_for_each_bank_its_own(ask: Ask,
     assert {each.party.account for each in ask(near_limits, viewer)} <= owners
 
 
-@pytest.mark.control("AML tipping off", "a payee and his bank see nothing of a refused payment")
+@pytest.mark.control(
+    "AML tipping off", "the payee and the payee's bank cannot see a rejected payment"
+)
 def test_a_payee_and_his_bank_hear_nothing_that_a_refused_payment_could_change(
     tmp_path: Any,
 ) -> None:

@@ -17,7 +17,7 @@ NOON_MS = 1_767_697_200_000
 ROW = (Moment(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7, 0), 48_210, None)
 
 
-@pytest.mark.control("PCI 6.2.4", "no text becomes a formula in a spreadsheet")
+@pytest.mark.control("PCI 6.2.4", "exported text cannot become a spreadsheet formula")
 @pytest.mark.parametrize(
     "text",
     ["=1+1", "+41 79", "-5", "@SUM(A1)", "\t=1", "Rent 12;=1+1;", "a, =1+1", "a|@b", 'a;"=1+1"', "a\t-2", "＝1+1", ' "=1'],

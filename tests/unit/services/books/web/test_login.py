@@ -79,7 +79,7 @@ def test_what_is_no_token_is_told_so(stage: PagesStage, token: str, sentence: st
     assert (page.status, sentence in page.text) == (400, True)
 
 
-@pytest.mark.control("PCI 6.2.4", "another site cannot send a form in somebody's name")
+@pytest.mark.control("PCI 6.2.4", "forms are protected against cross-site request forgery")
 def test_a_form_of_another_site_changes_nothing(stage: PagesStage) -> None:
     visitor = Visitor(stage).signed_in(stage.supervisor)
     visitor.post("/sign-out", {"mark": "0" * 64})
@@ -96,7 +96,7 @@ def test_signing_out_forgets_the_session(stage: PagesStage) -> None:
     assert visitor.open("/").status == 303
 
 
-@pytest.mark.control("PCI 8.2.8", "a session ends with the token that it was opened with")
+@pytest.mark.control("PCI 8.2.8", "a session expires with the token that opened it")
 def test_a_session_ends_with_its_token_and_a_part_that_renews_itself_moves_the_whole_page(
     stage: PagesStage,
 ) -> None:

@@ -102,7 +102,7 @@ PATHS = (
 )
 
 
-@pytest.mark.control("PCI 6.2.4", "every page forbids scripts that are not its own")
+@pytest.mark.control("PCI 6.2.4", "every page forbids scripts from other origins")
 @pytest.mark.parametrize("path", PATHS)
 def test_every_address_opens_for_every_viewer(
     stage: PagesStage, alder: Visitor, supervisor: Visitor, day: Everyday, path: str

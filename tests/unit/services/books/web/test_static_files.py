@@ -19,7 +19,7 @@ PINNED = {
 OURS = {"asked.js", "books.css", "books.js", "mark.svg", "notices.css", "pay.js"}
 
 
-@pytest.mark.control("PCI 6.4.3", "scripts of pages are those that were published, by their hashes")
+@pytest.mark.control("PCI 6.4.3", "page scripts match the hashes of their published versions")
 def test_files_of_others_are_the_pinned_ones_with_their_licences_beside_them() -> None:
     static = PAGES / "static"
     found = {path.name for path in static.iterdir()}

@@ -64,7 +64,8 @@ async def forget(bank, typed: str) -> None:
 
 
 @pytest.mark.control(
-    "GDPR 17", "no message, answer or report of a hub opens that names whoever was erased"
+    "GDPR 17",
+    "after erasure, no ISO 20022 message, response or report that names the data subject can be decrypted",
 )
 @pytest.mark.parametrize("files", FILES.values(), ids=FILES)
 async def test_nothing_opens_that_names_her(bank, files):

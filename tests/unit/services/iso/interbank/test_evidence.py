@@ -18,7 +18,7 @@ from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.iso.interbank.hubs import handed, hubs, message
 
 
-@pytest.mark.control("AML R20", "either bank proves which message belongs to a payment")
+@pytest.mark.control("AML R20", "either bank can prove which message belongs to a payment")
 async def test_both_banks_show_the_same_message_and_a_changed_one_does_not_verify(town, tmp_path):
     payer, payee, id_ = town.root(ALDER), town.root(BIRCH), b"\1" * 32
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):

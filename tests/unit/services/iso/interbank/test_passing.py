@@ -10,7 +10,7 @@ from tests.unit.network.iso20022.samples import one
 from tests.unit.services.iso.interbank.hubs import handed, hubs, message
 
 
-@pytest.mark.control("AML R20", "the payee's bank gets the payer's message with the payment")
+@pytest.mark.control("AML R20", "the payee's bank receives the payer's message with the payment")
 async def test_a_message_arrives_once_its_payment_has_settled_and_not_before(town, tmp_path):
     payer, payee = town.root(ALDER), town.root(BIRCH)
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
@@ -74,7 +74,7 @@ async def test_many_payments_go_in_few_requests_and_each_gets_its_own_answer(
 
 
 @pytest.mark.control(
-    "AML R20", "a message without its payer or payee is refused before anything is paid"
+    "AML R20", "a message that omits the payer or the payee is rejected before any payment is made"
 )
 @pytest.mark.parametrize(
     ("lacking", "code"),
