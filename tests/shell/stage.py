@@ -1,4 +1,6 @@
-"""The driver among fakes behind its real ports: a scripted replica, a disk held by hand, a network that remembers."""
+"""Fakes for testing the driver: a scripted replica, a manually synced disk and a network that
+records messages.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ class PlainStatus:
 
 
 class ScriptedReplica:
-    """Answers each event as the script says and remembers what it heard and when."""
+    """A fake replica that responds to events according to a script and records each event with its
+    time.
+    """
 
     def __init__(self, script: Script) -> None:
         self.script = script
@@ -51,7 +55,7 @@ class ScriptedReplica:
 
 @dataclass
 class HeldDisk:
-    """A disk that syncs when the test says so."""
+    """A fake disk that syncs only when the test calls `sync`."""
 
     waiting: list[DiskBatch] = field(default_factory=list)
     story: list[str] = field(default_factory=list)
@@ -66,7 +70,7 @@ class HeldDisk:
         self.waiting.append(batch)
 
     def sync(self, count: int = 1) -> None:
-        """One group commit of the oldest `count` batches."""
+        """Complete the oldest `count` batches as one group commit."""
         done, self.waiting = self.waiting[:count], self.waiting[count:]
         self.story.append("synced " + ",".join(str(batch.token) for batch in done))
         self._on_written(GroupCommit(tuple(batch.token for batch in done), 0.001))
@@ -80,7 +84,7 @@ class HeldDisk:
 
 @dataclass
 class LoudNetwork:
-    """Remembers what left, in one story with the disk."""
+    """A fake network that records outgoing messages in the same log as the disk."""
 
     story: list[str]
     blamed: list[NodeId] = field(default_factory=list)
@@ -94,7 +98,7 @@ class LoudNetwork:
 
 
 class RefusingVerifiers:
-    """Calls every body bad, and remembers which were checked together."""
+    """Fake verifiers that reject every transaction and record which were checked together."""
 
     parallel = 1
 
@@ -109,7 +113,7 @@ class RefusingVerifiers:
         return tuple(BadBody(body_id, RejectReason.MALFORMED) for body_id in ids)
 
     async def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing, because there are no workers to stop."""
 
 
 class Seal:
@@ -120,7 +124,7 @@ class Seal:
 
 
 class LoopClock:
-    """The loop's time, and a wall clock that the test sets."""
+    """A clock that combines the event loop's time with a wall clock that the test controls."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.ahead_ms = 0
@@ -131,7 +135,7 @@ class LoopClock:
 
 
 class Shell:
-    """A driver with all its fakes, on a loop of virtual time."""
+    """A driver with all its fakes, running on a virtual-time event loop."""
 
     def __init__(self, folder: Path, script: Script) -> None:
         self.loop = VirtualLoop()
@@ -157,12 +161,14 @@ class Shell:
 
 
 def silent(event: Event, now_ms: int) -> Effects:
-    """Asks for nothing."""
+    """Return no effects for any event."""
     return Effects()
 
 
 def frames(answers: dict[bytes, Effects]) -> Script:
-    """A script that answers peers' frames from a table, and is silent otherwise."""
+    """Return a script that looks up the effects for peer frames in `answers` and ignores all other
+    events.
+    """
 
     def script(event: Event, now_ms: int) -> Effects:
         frame = getattr(event, "frame", None)
@@ -172,7 +178,7 @@ def frames(answers: dict[bytes, Effects]) -> Script:
 
 
 def ticking(deadlines: list[int]) -> Script:
-    """A script that asks for the next of these moments at every tick."""
+    """Return a script that requests the next of `deadlines` on each tick."""
 
     def script(event: Event, now_ms: int) -> Effects:
         if isinstance(event, Tick) and deadlines:

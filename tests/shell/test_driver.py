@@ -1,4 +1,6 @@
-"""The driver's promises, with a disk held by hand: persist before send, halt before sign, tick not before its time."""
+"""Tests for the driver's ordering guarantees: persist before sending, halt before signing, and
+never tick early.
+"""
 
 import asyncio
 import json
@@ -41,7 +43,7 @@ A, B = NodeId(1), NodeId(2)
 
 
 def vote(token: int, *more: SendAfterSync) -> Effects:
-    """A step that persists and then promises."""
+    """Return effects that write a batch and send a vote once it is durable."""
     return Effects(DiskBatch(token, {b"k": b"v"}), (SendAfterSync(None, b"vote-%d" % token), *more))
 
 
@@ -82,7 +84,8 @@ def test_a_promise_without_a_batch_waits_for_every_batch_before_it(tmp_path: Pat
     async def story() -> None:
         await shell.driver.start()
         shell.driver.on_frame(A, b"bare")
-        assert shell.story == ["promise bare to 1"]  # nothing waits, so it rests on what is durable
+        # no write is pending, so it is sent immediately
+        assert shell.story == ["promise bare to 1"]
         shell.story.clear()
         for frame in (b"1", b"2", b"bare", b"3"):
             shell.driver.on_frame(A, frame)
@@ -102,7 +105,9 @@ def test_a_promise_without_a_batch_waits_for_every_batch_before_it(tmp_path: Pat
 
 
 def test_a_batch_released_inside_a_group_still_waits_for_its_own_turn(tmp_path: Path) -> None:
-    """`Persisted(1)` asks for a new batch while batch 2 of the same group is being told."""
+    """`Persisted(1)` requests a new batch while the completion of batch 2 in the same group is
+    still being delivered.
+    """
 
     def script(event: Event, now_ms: int) -> Effects:
         if isinstance(event, Persisted) and event.token == 1:
@@ -266,7 +271,7 @@ def test_an_earlier_deadline_replaces_a_later_one_and_a_later_one_is_kept_waitin
 
     play(story(), shell.loop)
     ticks = [at - START_MS for at, event in shell.replica.heard if isinstance(event, Tick)]
-    assert ticks == [0, 900]  # the last wish counts; the alarm for 100 rang and was set again
+    assert ticks == [0, 900]  # the last deadline wins; the timer for 100 fired and was rescheduled
 
 
 def test_checks_that_wait_together_are_made_together_and_answered_each(tmp_path: Path) -> None:

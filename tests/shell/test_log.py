@@ -1,4 +1,6 @@
-"""A node whose log cannot be written: every promise keeps its order, and a halt still halts."""
+"""Tests that an unwritable log affects neither the order of writes and messages nor a node's
+ability to halt.
+"""
 
 import errno
 import logging
@@ -20,7 +22,7 @@ from tests.shell.virtual_time import play
 
 @pytest.fixture
 def log(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """Whatever the log is set to, it is put back afterwards."""
+    """Restore the logging configuration after the test."""
     root = logging.getLogger()
     kept = root.handlers[:], root.level
     hooks = sys.excepthook, threading.excepthook, sys.unraisablehook

@@ -1,6 +1,7 @@
-"""An asyncio loop whose time is a number: waiting costs nothing, and every run is the same.
+"""A deterministic asyncio event loop with virtual time.
 
-The standard selector loop with a selector that never waits: when nothing is ready it moves the clock to the next timer.
+It is the standard selector loop with a selector that never blocks. When nothing is ready, the clock
+jumps to the next timer.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ START_MS = 1_700_000_000_000
 
 
 class _StubSelector(selectors.SelectSelector):
-    """No sockets: `select` passes the time instead."""
+    """A selector without sockets, whose `select` advances the virtual clock."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,12 +36,12 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._stub.now_s
 
     def now_ms(self) -> int:
-        """The clock for what runs on this loop."""
+        """Return the loop's virtual time in milliseconds."""
         return START_MS + round(self._stub.now_s * 1_000)
 
 
 def play(story: Coroutine[Any, Any, T], loop: VirtualLoop) -> T:
-    """Run a story to its end."""
+    """Run `story` to completion on `loop`."""
     try:
         return loop.run_until_complete(story)
     finally:

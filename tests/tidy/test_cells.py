@@ -1,4 +1,6 @@
-"""Every fault × invariant cell has a test that exists, and every test of faults stands in a cell (`tests/cells.toml`)."""
+"""Checks that every fault × invariant cell in `tests/cells.toml` names an existing test, and that
+every fault test appears in a cell.
+"""
 
 import ast
 import tomllib
@@ -47,10 +49,10 @@ FAULTY = (
     "tests/sim/test_seeds.py",
     "tests/sim/test_upkeep.py",
 )
-"""Where every test is about a fault, so that one which stands in no cell was forgotten."""
+"""Locations that contain only fault tests, so each test there must appear in a cell."""
 
 NO_FAULT = {
-    "test_a_play_goes_as_it_is_written",  # the plays themselves stand in the cells
+    "test_a_play_goes_as_it_is_written",  # the individual scenarios are listed in the cells
     "test_every_play_names_the_bug_that_it_holds_off",
     "test_the_plans_of_old_seeds_have_no_later_fault",
     "test_old_seeds_change_no_members",
@@ -60,7 +62,7 @@ NO_FAULT = {
 
 
 def cells() -> dict[tuple[str, str], list[str]]:
-    """(fault, invariant) → names of tests."""
+    """Map each (fault, invariant) pair to its test names."""
     return {
         (fault, invariant): names.split()
         for fault, row in CELLS["faults"].items()

@@ -1,4 +1,6 @@
-"""Habits that no linter knows: banned calls, bounds with reasons, files that fit one idea, a lazy face."""
+"""Checks conventions that linters do not cover: banned calls, documented limits, file and function
+length, and lazy imports in the public API.
+"""
 
 import ast
 import subprocess
@@ -33,9 +35,11 @@ PURE = (
     "wallet/tabular",
 )
 LINES_MAX = 480
-"""A longer file has two jobs. Docstrings are not counted, so documenting code costs nothing."""
+"""The maximum file length, excluding docstrings. A longer file usually has more than one
+responsibility.
+"""
 FUNCTION_LINES_MAX = 60
-"""A function's body fits a screen. Its signature and docstring are not counted."""
+"""The maximum length of a function body, excluding its signature and docstring."""
 
 BANNED = {
     "eval": "it executes its input",
@@ -45,7 +49,7 @@ BANNED = {
     "input": "a command asks through typer",
 }
 PRINTERS = ("cli", "__main__.py")
-"""Rooms that talk to people on a terminal."""
+"""Packages and modules that may print to the terminal."""
 
 
 def sources(*folders: str) -> Iterator[tuple[Path, ast.Module]]:
@@ -56,13 +60,13 @@ def sources(*folders: str) -> Iterator[tuple[Path, ast.Module]]:
         )
         for path in files:
             if name == "tallystick" and path.parent != place:
-                continue  # behind the links: seen under its real name
+                continue  # reached through a symlink; checked under its real path
             yield path.relative_to(ROOT), parsed(path)
 
 
 @cache
 def parsed(path: Path) -> ast.Module:
-    """Parses each file once for all tests: that is most of their time."""
+    """Parse a file and cache the result, because parsing dominates these tests' run time."""
     return ast.parse(path.read_text("utf-8"))
 
 
@@ -84,7 +88,7 @@ def test_no_banned_call_in_the_packages() -> None:
 
 
 def test_no_float_where_money_and_votes_are_decided() -> None:
-    """Neither a literal with a point, nor `float`, nor true division, on the floors of evidence and decision."""
+    """The proof and decision packages must not use float literals, `float` or true division."""
     found = []
     for path, tree in sources(*PURE):
         for node in ast.walk(tree):
@@ -97,7 +101,9 @@ def test_no_float_where_money_and_votes_are_decided() -> None:
 
 
 def test_no_assert_guards_input() -> None:
-    """`python -O` removes asserts: the packages raise `Refused` or call `invariant()`."""
+    """`python -O` removes asserts, so production code must raise `Refused` or call `invariant()`
+    instead.
+    """
     found = [
         f"{path}:{node.lineno}"
         for path, tree in sources(*PACKAGES)
@@ -174,7 +180,9 @@ def loaded_by(statement: str) -> set[str]:
 
 
 def test_the_face_is_lazy() -> None:
-    """Every import of ours runs `tallystick/__init__.py`: it must not load the wallet, nor a web framework."""
+    """Every project import runs `tallystick/__init__.py`, so it must not load the wallet or a web
+    framework.
+    """
     loaded = loaded_by("import tallystick.network.wire.blocks")
     assert not loaded & {
         "aiohttp",
@@ -193,7 +201,7 @@ def test_a_node_process_never_loads_a_web3_library() -> None:
 
 @pytest.mark.parametrize("package", sorted(path.parent.name for path in ROOT.glob("scripts/*/__init__.py")))  # fmt: skip
 def test_scripts_import_each_other_without_circles(package: str) -> None:
-    """What import-linter holds for the product; scripts are no part of its package."""
+    """import-linter enforces this for the main package, which does not include the scripts."""
     graph = grimp.build_graph(package, cache_dir=None)
     circles = [
         (module, other)

@@ -1,4 +1,6 @@
-"""The page for auditors says what the marks in the tests say, and its commands exist."""
+"""Checks that the auditors' page matches the control markers in the tests and that its commands
+exist.
+"""
 
 import tomllib
 

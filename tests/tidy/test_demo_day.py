@@ -1,4 +1,6 @@
-"""The demo's day of payments: the shipped file is what its generator writes, and its end does not depend on its order."""
+"""Checks that the demo's payment file matches its generator, and that the final balances do not
+depend on the payment order.
+"""
 
 import random
 from collections import Counter
@@ -11,7 +13,7 @@ FILE = Path(demos.day.__file__).with_name("day.csv")
 
 
 def rows() -> tuple[list[demos.expected_balances.Row], list[demos.expected_balances.Row]]:
-    """(the morning's issues, the day's payments)."""
+    """Return the morning's issuances and the day's payments."""
     lines = list(demos.expected_balances.read(FILE))
     return (
         [row for row in lines if row.payer == demos.expected_balances.ISSUER],

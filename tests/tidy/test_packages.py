@@ -1,4 +1,6 @@
-"""Nobody is told to install what a stranger may publish under our name."""
+"""Checks that no instructions install `tallystick` from a package index, where a third party could
+publish under that name.
+"""
 
 import re
 
@@ -12,7 +14,9 @@ _OURS = re.compile(r"""(?<![\w/.=@-])tallystick[\w.-]*(?:\[[\w, {}-]*\])?(?P<sou
 
 
 def bare(text: str) -> list[str]:
-    """Commands that would take `tallystick`, or a name that begins so, from a package index."""
+    """Return the commands in `text` that would install a package whose name starts with
+    `tallystick` from a package index.
+    """
     return [
         found[0]
         for found in _COMMAND.finditer(text)

@@ -1,4 +1,6 @@
-"""The declared requirements are complete. `tests/services/test_extras.py` installs them."""
+"""Checks that the declared requirements are complete. `tests/services/test_extras.py` installs
+them.
+"""
 
 from tests.services.extras import ROOT, declared, lower_bound
 

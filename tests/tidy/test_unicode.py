@@ -1,7 +1,8 @@
-"""What is signed, hashed or judged asks nothing of Python's Unicode tables: they grow, and members run different releases.
+"""Checks that code which signs, hashes or validates data does not use Python's Unicode tables.
 
-`tallystick.network.wire.text_checks` answers such questions from a table of its own. What this check cannot see is `int(text)`, which reads
-every script's digits: callers match `[0-9]` first.
+The tables grow with each Python release, and validators may run different releases.
+`tallystick.network.wire.text_checks` uses its own frozen table instead. This check cannot detect
+`int(text)`, which accepts digits from any script, so callers must match `[0-9]` first.
 """
 
 import ast
@@ -20,14 +21,16 @@ ALWAYS = frozenset({
     "isidentifier", "lower", "upper", "title", "capitalize", "swapcase", "casefold", "splitlines",
 })  # fmt: skip
 WITHOUT_ARGUMENTS = frozenset({"strip", "lstrip", "rstrip", "split", "rsplit"})
-"""Without arguments they cut at whatever the tables call white space."""
+"""String methods that use the Unicode definition of whitespace when called without arguments."""
 MODULES = frozenset({"unicodedata", "locale", "stringprep"})
 CLASSES = re.compile(r"(?<!\\)(?:\\\\)*\\[wWdDsSbB]")
-"""What a pattern over text looks up in the tables, unless it is ASCII's."""
+"""Regex character classes that use the Unicode tables unless the pattern is ASCII-only."""
 
 
 def is_ascii_first(call: ast.Call, tree: ast.Module) -> bool:
-    """`x.isascii() and x.isdecimal()`: the tables agree on ASCII for ever."""
+    """Return True if the call is guarded as in `x.isascii() and x.isdecimal()`. The tables never
+    change for ASCII.
+    """
     assert isinstance(call.func, ast.Attribute)
     asked = f"{ast.unparse(call.func.value)}.isascii()"
     for node in ast.walk(tree):
@@ -37,13 +40,15 @@ def is_ascii_first(call: ast.Call, tree: ast.Module) -> bool:
 
 
 def is_name_of_a_member(call: ast.Call) -> bool:
-    """`Status.SETTLED.name.lower()`: letters that stand in the source."""
+    """Return True for a call on an enum member's name, such as `Status.SETTLED.name.lower()`, whose
+    text is fixed in the source.
+    """
     assert isinstance(call.func, ast.Attribute)
     return isinstance(call.func.value, ast.Attribute) and call.func.value.attr == "name"
 
 
 def uses(tree: ast.Module) -> Iterator[tuple[int, str]]:
-    """(line, name) of everything that asks the tables."""
+    """Yield (line, name) for every use of the Unicode tables."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             names = [alias.name for alias in node.names] + [getattr(node, "module", None) or ""]

@@ -1,7 +1,9 @@
-"""The verifiers stay what they promise: one short file of Python that leans on evidence alone, and a second one that keeps up.
+"""Checks that the Python verifier stays one short file that depends only on proof and wire formats,
+and that the JavaScript verifier stays in sync.
 
-The second verifier (`js`) is run by the long tests only, where node is. A struct or a reason that it does not know is
-found here, in every run, so that who changes a format changes both.
+Only the long tests run the JavaScript verifier (`js`), because it needs Node.js. These checks run
+every time and detect any struct or reason code that it lacks, so a format change must update both
+verifiers.
 """
 
 import ast
@@ -27,11 +29,13 @@ VERIFIER = ROOT / "network/proofs/verifier.py"
 SECOND = ROOT / "js"
 ALLOWED = ("tallystick.network.wire", "tallystick.network.proofs")
 LIBRARIES = {"msgspec", "coincurve", "cryptography", "nacl", "sha3", "py_arkworks_bls12381"}
-"""The encoding, secp256k1, Ed25519 and Keccak; BLS12-381 is the genesis document's alone."""
+"""Libraries for the encoding, secp256k1, Ed25519 and Keccak. BLS12-381 is needed only for the
+genesis document.
+"""
 
 
 def imports_of(path: Path) -> set[str]:
-    """Every module that a file imports, by its full name."""
+    """Return the full name of every module that a file imports."""
     found: set[str] = set()
     for node in ast.walk(ast.parse(path.read_text("utf-8"))):
         if isinstance(node, ast.Import):
@@ -43,11 +47,11 @@ def imports_of(path: Path) -> set[str]:
 
 
 def code_lines(path: Path) -> int:
-    """Lines that hold code: not those of comments and docstrings, nor empty ones."""
+    """Count the lines of code, excluding comments, docstrings and blank lines."""
     silent = {tokenize.COMMENT, tokenize.NL, tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT}
     silent |= {tokenize.ENCODING, tokenize.ENDMARKER}
     counted: set[int] = set()
-    begins = True  # whether a statement begins: a text that stands there alone is a docstring
+    begins = True  # True at the start of a statement, where a string is a docstring
     with path.open("rb") as file:
         for token in tokenize.tokenize(file.readline):
             if token.type not in silent and not (begins and token.type == tokenize.STRING):
@@ -65,7 +69,9 @@ def test_the_verifier_is_short_and_knows_no_node() -> None:
 
 
 def test_nothing_below_the_verifier_knows_a_node_either() -> None:
-    """The files that it reads by way of its imports, to the end: of evidence and wire alone, and few libraries."""
+    """The verifier's transitive imports must be limited to the proofs and wire packages and a few
+    libraries.
+    """
     waiting, seen, libraries = [VERIFIER], set[Path](), set[str]()
     while waiting:
         path = waiting.pop()
@@ -86,7 +92,9 @@ def test_nothing_below_the_verifier_knows_a_node_either() -> None:
 
 
 def structs() -> dict[str, type[Struct]]:
-    """Everything that stands in a genesis file or in a proof, by the name that the second verifier gives it."""
+    """Return every struct in a genesis file or proof, keyed by its name in the JavaScript
+    verifier.
+    """
     renamed = {
         "MemberEntry": "Member",
         "SpareEntry": "Spare",
@@ -111,7 +119,9 @@ def structs() -> dict[str, type[Struct]]:
 
 
 def fields_of_second() -> dict[str, list[str]]:
-    """The fields of each `struct` and `kind` in `shapes.js` and `kinds.js`, read as text."""
+    """Return the fields of each `struct` and `kind`, parsed from the text of `shapes.js` and
+    `kinds.js`.
+    """
     text = "".join((SECOND / "src" / name).read_text("utf-8") for name in ("shapes.js", "kinds.js"))
     common = transactions.Envelope.__struct_fields__
     found: dict[str, list[str]] = {}

@@ -1,7 +1,8 @@
-"""Signatures at the borders of our two rules, made from the curves' equations: SEC 1 for secp256k1, RFC 8032 for Ed25519.
+"""Edge-case signatures derived from the curve equations: SEC 1 for secp256k1 and RFC 8032 for
+Ed25519.
 
-Each case says whether it is genuine by how it was made, so no verifier is asked for the expected answer. The arithmetic here is
-plain and slow, and shares nothing with the libraries that it tests.
+Each case's expected result follows from its construction, not from a verifier. The arithmetic is
+simple and slow, and shares no code with the libraries under test.
 """
 
 import hashlib
@@ -14,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, utils
 
 
 class Case(NamedTuple):
-    """One question to a verifier. `message` is the 32-byte digest where the curve is secp256k1."""
+    """One signature verification case. For secp256k1, `message` is the 32-byte digest."""
 
     what: str
     key: bytes
@@ -36,7 +37,7 @@ G = (
 
 
 def add(one: Point | None, two: Point | None) -> Point | None:
-    """The sum on secp256k1; None is the point at infinity."""
+    """Add two points on secp256k1. None is the point at infinity."""
     if one is None or two is None:
         return one or two
     if one[0] == two[0]:
@@ -59,7 +60,7 @@ def times(number: int, point: Point | None) -> Point | None:
 
 
 def first_point(x: int) -> Point:
-    """The point whose x is the smallest from `x` on."""
+    """Return the curve point with the smallest x coordinate at or above `x`."""
     while pow(x**3 + 7, (PRIME - 1) // 2, PRIME) != 1:
         x += 1
     return x, pow(x**3 + 7, (PRIME + 1) // 4, PRIME)
@@ -83,13 +84,17 @@ def der(r: int, s: int) -> bytes:
 
 
 def key_for(point: Point, s: int, z: int) -> Point | None:
-    """The key under which x(point)‖s signs z: r⁻¹(sR − zG). Nobody knows its secret."""
+    """Return the public key r⁻¹(sR − zG), under which x(point)‖s is a valid signature of z. Its
+    private key is unknown.
+    """
     inverse = pow(point[0], -1, ORDER)
     return times(inverse, add(times(s, point), times(-z, G)))
 
 
 def odd_spends() -> Iterator[Case]:
-    """Cases for `verify_spend`: r and s at their bounds, each with its malleated twins, then other encodings and algorithms."""
+    """Yield cases for `verify_spend`: r and s at their limits with malleated variants, then other
+    encodings and algorithms.
+    """
     points = {
         "r is tiny": first_point(1),
         "R's x is above the order, so r has wrapped": first_point(ORDER + 1),
@@ -119,7 +124,7 @@ def odd_spends() -> Iterator[Case]:
 
 
 def _sums_that_meet() -> Iterator[Case]:
-    """u₁G + u₂Q where both are the same point, and where they cancel out."""
+    """Yield cases in which the terms of u₁G + u₂Q are equal or cancel each other."""
     secret, nonce = 0xC0FFEE, 0xBEEF
     key, point = compressed(times(secret, G)), times(nonce, G)
     assert point is not None
@@ -160,7 +165,7 @@ def _other_encodings() -> Iterator[Case]:
 
 
 def _foreign_spends() -> Iterator[Case]:
-    """What the same secret signs by other algorithms, over the same message."""
+    """Yield signatures of the same message with the same secret, made with other algorithms."""
     raw, message = bytes(range(1, 33)), b"pay 12.50 USD"
     secret, digest = PrivateKey(raw), hashlib.sha256(message).digest()
     key = secret.public_key.format()
@@ -176,7 +181,7 @@ def _foreign_spends() -> Iterator[Case]:
     yield Case("BIP 340", key, digest, secret.sign_schnorr(digest), False)
     p256 = ec.derive_private_key(int.from_bytes(raw, "big"), ec.SECP256R1())
     prehashed = ec.ECDSA(utils.Prehashed(hashes.SHA256()))
-    r, s = utils.decode_dss_signature(p256.sign(digest, prehashed))  # s high or low, as it comes
+    r, s = utils.decode_dss_signature(p256.sign(digest, prehashed))  # s is not normalized
     yield Case("P-256", key, digest, rs(r, s), False)
     votes = ed25519.Ed25519PrivateKey.from_private_bytes(raw)
     yield Case("Ed25519", key, digest, votes.sign(digest), False)
@@ -207,7 +212,7 @@ def edwards_times(number: int, point: Point) -> Point:
 
 
 def edwards_point(y: int) -> Point | None:
-    """The point with this y and an even x, if there is one."""
+    """Return the point with this y and an even x, or None if there is none."""
     squared = (y * y - 1) * pow(D * y * y + 1, -1, FIELD) % FIELD
     x = pow(squared, (FIELD + 3) // 8, FIELD)
     if (x * x - squared) % FIELD:
@@ -225,7 +230,9 @@ def encoded(point: Point) -> bytes:
 
 
 def small_orders() -> list[Point]:
-    """The eight points whose order divides 8: L times any point of the curve is one of them."""
+    """Return the eight points whose order divides 8. Multiplying any curve point by L gives one of
+    them.
+    """
     for y in range(2, 100):
         point = edwards_point(y)
         if point is not None:
@@ -245,13 +252,15 @@ MESSAGE = b"prepare height 7"
 
 
 def signed(key: bytes, message: bytes, r: bytes, nonce: int = NONCE, before: bytes = b"") -> bytes:
-    """R‖s with this R as it is spelled, and the s that fits it."""
+    """Return the signature R‖s for the given encoding of R, with the matching s."""
     s = (nonce + challenge(r, key, message, before) * SECRET) % LARGE_ORDER
     return r + s.to_bytes(32, "little")
 
 
 def odd_votes() -> Iterator[Case]:
-    """Cases for `verify_vote`: s at its bound, points of small order in key and R, other encodings, other algorithms."""
+    """Yield cases for `verify_vote`: s at its limit, small-order points in the key and R, other
+    encodings and other algorithms.
+    """
     point, nonce = edwards_times(SECRET, BASE), edwards_times(NONCE, BASE)
     key, r = encoded(point), encoded(nonce)
     for size in (0, 1, 32, 63, 64, 127, 128, 1000):
@@ -284,7 +293,9 @@ def odd_votes() -> Iterator[Case]:
 
 
 def _points_of_small_order(point: Point, nonce: Point) -> Iterator[Case]:
-    """Where a verifier with a cofactor says yes to all, and ours, without one, only to what is exact."""
+    """Yield cases that a cofactored verifier always accepts. This project's cofactorless verifier
+    accepts only exact matches.
+    """
     key = encoded(point)
     for number, small in enumerate(small_orders()):
         what = f"small point {number}"
@@ -303,7 +314,9 @@ def _points_of_small_order(point: Point, nonce: Point) -> Iterator[Case]:
 
 
 def _other_spellings(key: bytes, good: bytes) -> Iterator[Case]:
-    """Numbers at or above 2²⁵⁵ − 19, and an x of 0 that is called odd."""
+    """Yield non-canonical encodings: values at or above 2²⁵⁵ − 19, and x = 0 with the sign bit
+    set.
+    """
     one, odd = (FIELD + 1).to_bytes(32, "little"), (1 | 1 << 255).to_bytes(32, "little")
     for r in (one, odd):
         yield Case("R = 1, spelled otherwise", key, MESSAGE, signed(key, MESSAGE, r, 0), False)
@@ -321,7 +334,9 @@ def _other_spellings(key: bytes, good: bytes) -> Iterator[Case]:
 
 
 def _foreign_votes(key: bytes, r: bytes) -> Iterator[Case]:
-    """RFC 8032's other two signatures, a message hashed beforehand, and ECDSA."""
+    """Yield signatures made with Ed25519ph and Ed25519ctx (RFC 8032), over a prehashed message, and
+    with ECDSA.
+    """
     hashed, tag = hashlib.sha512(MESSAGE).digest(), b"SigEd25519 no Ed25519 collisions"
     yield Case("Ed25519ph", key, MESSAGE, signed(key, hashed, r, before=tag + b"\1\0"), False)
     yield Case("Ed25519ctx", key, MESSAGE, signed(key, MESSAGE, r, before=tag + b"\0\1a"), False)

@@ -1,4 +1,6 @@
-"""BLS12-381 against published encodings and signatures (noble-curves' lists), and against cases made by rule, negatives too."""
+"""Tests BLS12-381 against the encodings and signatures published by noble-curves, and against
+constructed valid and invalid cases.
+"""
 
 import json
 from hashlib import sha256
@@ -23,7 +25,9 @@ def load(path: Path) -> Any:
 
 
 def uncompressed(point: G1Point | G2Point, infinity: bool, size: int) -> bytes:
-    """zkcrypto's order: an extension field's second coordinate comes first."""
+    """Encode a point uncompressed in zkcrypto's order, in which an extension field element's second
+    coordinate comes first.
+    """
     if infinity:
         return b"\x40" + bytes(size - 1)
     flat = point.to_xy_bytes_be()
@@ -45,7 +49,8 @@ def test_every_published_multiple_of_the_generators_has_its_encodings(shared_vec
         zero = k == "0"
         assert uncompressed(one, zero, 96).hex() == table["g1_uncompressed"][k]
         assert uncompressed(two, zero, 192).hex() == table["g2_uncompressed"][k]
-        # Every multiple is a key or a signature but the identity, and nothing but 48 or 96 bytes is either.
+        # Every multiple except the identity is a valid key or signature, but only in its 48-byte or
+        # 96-byte encoding.
         assert bls.check_key(key) is bls.check_signature(signature) is not zero
         assert not bls.check_key(bytes.fromhex(table["g1_uncompressed"][k]))
         assert not bls.check_signature(bytes.fromhex(table["g2_uncompressed"][k]))
@@ -60,7 +65,8 @@ def test_a_key_with_other_flag_bits_is_no_key(shared_vectors: Path) -> None:
             first = flags << 5
             other_key = bytes([first | key[0] & 0x1F]) + key[1:]
             other_signature = bytes([first | signature[0] & 0x1F]) + signature[1:]
-            # Compressed, finite, and either sign: two of eight are points.
+            # Only two of the eight flag combinations are valid: compressed and finite, with either
+            # sign.
             assert bls.check_key(other_key) is (flags in (0b100, 0b101))
             assert bls.check_signature(other_signature) is (flags in (0b100, 0b101))
 
@@ -94,7 +100,9 @@ def test_every_published_signature_in_g2_is_made_and_every_secret_above_the_orde
 def test_every_published_signature_in_g1_is_what_the_curve_library_gives(
     shared_vectors: Path,
 ) -> None:
-    """The other way round, which we do not use: the same arithmetic, so a wrong map to G1 would show here."""
+    """The project does not use signatures in G1. They share the same arithmetic, so this test would
+    reveal a wrong map to G1.
+    """
     table = load(shared_vectors / "bls" / "sign_signature_in_g1.json")
     dst = table["dst"].encode()
     for secret, message, signature, _ in table["vectors"]:
@@ -128,18 +136,20 @@ def test_the_maps_to_the_curve_and_to_scalars_are_the_published_ones(shared_vect
 
 
 def padded(flat: bytes) -> str:
-    """EIP-2537 writes each coordinate in 64 bytes."""
+    """Pad each coordinate to 64 bytes, as in EIP-2537."""
     return "".join("0" * 32 + flat[at : at + 48].hex() for at in range(0, len(flat), 48))
 
 
 SECRET = bls.SecretKey(bytes(range(1, 33)))
 OTHER = bls.SecretKey(bytes(range(2, 34)))
 SMALL_G1: Any = (FQ(0), FQ(2), FQ(1))
-"""A point of order 3: on G1's curve y² = x³ + 4, outside the subgroup that keys are of."""
+"""A point of order 3 on G1's curve y² = x³ + 4, outside the subgroup used for keys."""
 
 
 def small_g2() -> Any:
-    """A point of G2's curve with no part in the subgroup that signatures are of: any point times that subgroup's order."""
+    """Return a point on G2's curve with no component in the signature subgroup, by multiplying a
+    point by that subgroup's order.
+    """
     for x in range(1, 100):
         y = modular_squareroot_in_FQ2(FQ2((x, 0)) ** 3 + b2)
         if y is not None:
@@ -160,7 +170,7 @@ def negated(encoded: bytes) -> bytes:
 
 
 def test_a_point_outside_its_subgroup_is_no_key_and_no_signature() -> None:
-    """A pairing alone takes the shifted key for the genuine one."""
+    """A pairing check alone cannot distinguish the shifted key from the real one."""
     signature = SECRET.sign(b"m")
     shifted_key = g1_bytes(add(pubkey_to_G1(SECRET.public_key), SMALL_G1))
     shifted = g2_bytes(add(signature_to_G2(signature), small_g2()))

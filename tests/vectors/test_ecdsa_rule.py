@@ -1,4 +1,6 @@
-"""One rule for payers' signatures: secp256k1, 64 bytes, low s. Every case is made by rule in `odd_signatures`."""
+"""Tests for the rule for payers' signatures (secp256k1, 64 bytes, low s), using the cases from
+`odd_signatures`.
+"""
 
 from tallystick.network.wire.keys import check_spend_key, is_low_s, verify_spend
 from tests.vectors.odd_signatures import odd_spends
@@ -18,7 +20,9 @@ def test_every_odd_signature_of_a_payer_gets_the_verdict_that_it_was_made_for() 
 
 
 def test_a_high_s_is_refused_for_being_high_alone() -> None:
-    """Its signature is otherwise sound: put back below half the order, it is the genuine one."""
+    """The signature is otherwise valid. Normalizing s to the lower half of the order gives the
+    accepted signature.
+    """
     cases = {case.what: case for case in odd_spends()}
     high = [case for what, case in cases.items() if what.startswith("high s: ")]
     assert len(high) == 63

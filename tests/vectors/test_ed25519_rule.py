@@ -1,4 +1,6 @@
-"""One Ed25519 rule on every path: keys of small order or in another spelling are refused, then OpenSSL's verdict."""
+"""Tests that every code path applies the same Ed25519 rule: reject small-order and non-canonical
+keys, then use OpenSSL's result.
+"""
 
 import json
 from pathlib import Path
@@ -22,7 +24,9 @@ def openssl(key: bytes, message: bytes, signature: bytes) -> bool:
 
 
 def times_eight_is_identity(key: bytes) -> bool:
-    """Small order, by doubling the y coordinate alone three times: written apart from the product's table."""
+    """Check for small order by doubling the y coordinate three times, independently of the
+    production code's table.
+    """
     y = int.from_bytes(key, "little") % 2**255 % P
     for _ in range(3):
         xx = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
@@ -46,7 +50,8 @@ def test_small_order_and_odd_spellings_follow_the_rule(shared_vectors: Path) -> 
         accepted_by_openssl += case["accepted_by_openssl"]
         expected = not bad_key and case["accepted_by_openssl"]
         assert verify_vote(key, message, signature) is expected, case["index"]
-    # Every case here has a small-order or non-canonical key: admission is what stops all 8 that OpenSSL takes.
+    # Every case has a small-order or non-canonical key. The key check rejects all 8 that OpenSSL
+    # accepts.
     assert (refused_keys, accepted_by_openssl) == (119, 8)
 
 

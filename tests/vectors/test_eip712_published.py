@@ -1,4 +1,4 @@
-"""Published EIP-712 messages through the same compiler that hashes our transactions."""
+"""Tests that hash published EIP-712 messages with the same compiler that hashes transactions."""
 
 import json
 from operator import itemgetter
@@ -14,7 +14,9 @@ NOT_COMPILED = {
     "valid_nested_structs_ethers_does_not_accept_recursive_custom_type_arrays": "a type that contains itself",
     "valid_null_value_for_custom_type_ethers_requires_non_null": "an absent struct",
 }
-"""No kind of ours has either; a wallet that is handed such a message asks eth-account."""
+"""Cases with features that no transaction type uses. A wallet falls back to eth-account for such
+messages.
+"""
 
 Types = dict[str, list[tuple[str, str]]]
 
@@ -36,7 +38,7 @@ def types_of(message: dict[str, Any]) -> Types:
 
 
 def primary_of(message: dict[str, Any], types: Types) -> str:
-    """The type that is named, else the one that no other refers to."""
+    """Return `primaryType` if present, or else the type that no other type references."""
     if named := message.get("primaryType"):
         return str(named)
     referred = {kind.partition("[")[0] for fields in types.values() for kind, _ in fields}
@@ -45,7 +47,7 @@ def primary_of(message: dict[str, Any], types: Types) -> str:
 
 
 def as_values(value: Any, kind: str, types: Types) -> Any:
-    """JSON's strings as the bytes they stand for."""
+    """Convert JSON strings to the bytes that they encode."""
     if kind.endswith("]"):
         return [as_values(item, kind[: kind.rindex("[")], types) for item in value]
     if kind in types:

@@ -1,4 +1,6 @@
-"""The published absences: ours takes and refuses them as the page says, and so does a reader who has only the page."""
+"""Tests the published non-inclusion proofs with the project's verifier and with an independent one
+based only on the specification.
+"""
 
 import struct
 from hashlib import sha256
@@ -35,11 +37,11 @@ def test_the_published_file_is_the_published_absence() -> None:
     assert ABSENCE.encode(absence).hex() == ABSENCES["verified"]["between"]
 
 
-# -- from the page alone --
+# -- independent implementation --
 
 
 def state_root(key: bytes, value: bytes | None, proof: list[Any]) -> bytes:
-    """The root that a state proof of a record without a blind leads to."""
+    """Compute the root from a state proof of an unblinded record."""
     bucket, steps = proof
     place = sha256(key).digest()
     held = {bucket[at : at + 32]: bucket[at + 32 : at + 64] for at in range(0, len(bucket), 64)}
@@ -62,7 +64,7 @@ def state_root(key: bytes, value: bytes | None, proof: list[Any]) -> bytes:
 
 
 def stranger(absence: list[Any]) -> None:
-    """Every check that the page lists; an assertion fails where one does not hold."""
+    """Assert every check that the specification lists for a non-inclusion proof."""
     version, raw, digest, proof = absence
     mark, mark_proof, window, window_proof, before, after, block = proof
     reader = Reader(PUBLISHED)

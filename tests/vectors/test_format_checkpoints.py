@@ -1,6 +1,8 @@
-"""The published checkpoint, read by somebody who has only the page: hashlib, py-ecc, a public Ed25519 library, nothing of ours.
+"""Tests the published checkpoint with an independent verifier based only on the specification.
 
-The other half: our own verifier takes the published document and refuses the false ones with their published sentences.
+That verifier uses hashlib, py-ecc and a public Ed25519 library, and no project code. The remaining
+tests check that the project's verifier accepts the published document and rejects the invalid ones
+with the published messages.
 """
 
 import struct
@@ -31,12 +33,15 @@ GENESIS: dict[str, Any] = msgspec.json.decode(PUBLISHED["genesis"]["file"])
 POP: Any = G2ProofOfPossession
 
 
-# -- a stranger's reading ----------------------------------------------------------------------------------------------
+# -- independent implementation --
 
 
 def stranger_verifies(file: str) -> bool:
-    """As section 10 says it, but for the steps that lead to the epoch's members, which are a receipt's. Possession of the keys is
-    checked apart: it is slow."""
+    """Verify a checkpoint as in section 10, except for the epoch steps, which are the same as for
+    receipts.
+
+    Proofs of possession are slow, so they are checked separately.
+    """
     document = msgspec.json.decode(file)
     checkpoint, epochs = document["checkpoint"], document["epochs"]
     statement = checkpoint["statement"]
@@ -128,7 +133,7 @@ def test_a_stranger_makes_the_same_tiles() -> None:
     assert {path: sha256(data).hexdigest() for path, data in made.items()} == MINE["tiles"]
 
 
-# -- our own -----------------------------------------------------------------------------------------------------------
+# -- the project's verifier --
 
 
 def test_our_verifier_takes_what_is_published() -> None:

@@ -1,4 +1,6 @@
-"""The published statements: ours takes and refuses them as the page says, and so does a reader who has only the page."""
+"""Tests the published account statements with the project's verifier and with an independent one
+based only on the specification.
+"""
 
 from collections import Counter
 from hashlib import sha256
@@ -32,18 +34,19 @@ def test_our_verifier_stops_at_the_published_step(name: str) -> None:
     assert verdict.failed.name == case["step"]
 
 
-# -- from the page alone --
+# -- independent implementation --
 
 
 def stranger(statement: list[Any]) -> None:
-    """Every check that the page lists; an assertion fails where one does not hold."""
+    """Assert every check that the specification lists for an account statement."""
     format_, version, account, epochs, records, blocks = statement
     assert (format_, version) == ("tallystick/statement", 1)
     reader = Reader(PUBLISHED)
     held = []
     for value, blind, (bucket, steps), proof in records:
         header, result, certificate, anchor, own = proof
-        assert (anchor, own, steps) == (None, [], [])  # a map of one record, each block certified
+        # the map has one record, and each block has its own certificate
+        assert (anchor, own, steps) == (None, [], [])
         reader.walk(epochs[: certificate[1]])
         reader.certificate(certificate, header, reader.link(header, result))
         key = b"account/" + account
@@ -80,7 +83,7 @@ def stranger(statement: list[Any]) -> None:
 
 
 def sent_since(contents: list[Any], begin: int) -> Counter[tuple[str, int]]:
-    """What a record says left the account in each hour."""
+    """Return the account's outgoing totals by asset and hour, according to its record."""
     hours: Counter[tuple[str, int]] = Counter()
     for asset, (hour, current, _, earlier) in contents[7]:
         for at, minor in [*earlier, [hour, current]]:

@@ -1,7 +1,9 @@
-"""The published formats: code, page and file agree, and a reader who has only the page can verify a receipt.
+"""Tests that the code, the specification and the vector file agree, and that the specification is
+sufficient to verify a receipt.
 
-The second half imports nothing of ours. It is written from `docs/reference/wire-formats.md` with hashlib, a plain msgpack reader, public
-secp256k1 and Ed25519 libraries and eth-account, so that the page cannot be wrong without a failure here.
+The second half uses no project code. It implements `docs/reference/wire-formats.md` with hashlib, a
+generic msgpack decoder, public secp256k1 and Ed25519 libraries, and eth-account, so an error in the
+specification fails a test.
 """
 
 import struct
@@ -35,7 +37,9 @@ RECEIPTS = ("receipt_settled", "receipt_rejected", "receipt_anchored", "receipt_
 
 
 def test_the_code_makes_exactly_what_is_published() -> None:
-    """On a change that is meant: `.venv/bin/python scripts/formats.py`, and a new version of the format."""
+    """After an intentional change, run `.venv/bin/python scripts/formats.py` and increment the
+    format version.
+    """
     assert formats.as_file(formats.vectors()) == formats.VECTORS.read_bytes()
 
 
@@ -79,7 +83,7 @@ def test_every_spoiled_transaction_is_refused_for_the_published_reason() -> None
         assert caught.value.reason.code == reason, name
 
 
-# By the page alone.
+# Independent implementation, based only on the specification.
 
 
 def tagged(tag: str, *data: bytes) -> bytes:
@@ -106,7 +110,7 @@ def root_by_index(leaf: bytes, index: int, path: list[bytes]) -> bytes:
 
 
 def root_by_size(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes:
-    """RFC 9162 section 2.1.3.2."""
+    """Compute the root from an inclusion proof, as in RFC 9162 section 2.1.3.2."""
     last = size - 1
     for sibling in path:
         assert last > 0
@@ -122,7 +126,7 @@ def root_by_size(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes
 
 
 class Reader:
-    """A verifier of receipts, section by section."""
+    """An independent receipt verifier that follows the specification section by section."""
 
     def __init__(self, published: dict[str, Any]) -> None:
         encoded = bytes.fromhex(published["genesis"]["encoded"])
@@ -133,7 +137,7 @@ class Reader:
         self.walk([])
 
     def walk(self, epochs: list[Any]) -> None:
-        """The members of the epoch that the steps lead to."""
+        """Verify the epoch steps and load the resulting validator set."""
         self.epoch, closed = 0, 0
         self.vote_keys = {member[0]: member[3] for member in self.genesis[6]}
         for header, result, certificate, members in epochs:
@@ -168,7 +172,7 @@ class Reader:
 
     def digest(self, transaction: list[Any]) -> bytes:
         name, fields = MESSAGE[transaction[0]]
-        signed = transaction[2 : 2 + len(fields)]  # neither attestations nor witnesses
+        signed = transaction[2 : 2 + len(fields)]  # excludes attestations and signatures
         parts = [kind[:-2] for kind, _ in fields if kind[:-2] in ON_PAGE]
         types = {each: ON_PAGE[each][1] for each in ("EIP712Domain", name, *parts)}
         signable = encode_typed_data(
@@ -190,7 +194,7 @@ class Reader:
         return bytes(keccak(b"\x19\x01" + signable.header + signable.body))
 
     def receipt(self, receipt: list[Any]) -> int:
-        """The status, after every check of section 9."""
+        """Run every check in section 9 and return the transaction's status."""
         version, raw, outcome, transaction_path, outcome_path, block = receipt
         header, result, certificate, anchor, epochs = block
         assert version == 1
@@ -229,7 +233,7 @@ class Reader:
 
 
 def document(fields: list[tuple[str, str]], values: list[Any]) -> dict[str, Any]:
-    """Values by name; a list of structs is one of documents."""
+    """Map field names to values, converting lists of structs recursively."""
     named: dict[str, Any] = {}
     for (kind, name), value in zip(fields, values, strict=True):
         part = ON_PAGE.get(kind[:-2])
@@ -244,7 +248,7 @@ def fields_of(type_string: str) -> tuple[str, list[tuple[str, str]]]:
 
 
 def type_strings() -> dict[str, tuple[str, list[tuple[str, str]]]]:
-    """The type strings as they stand on the page."""
+    """Parse the EIP-712 type strings from the specification."""
     lines = formats.PAGE.read_text("utf-8").splitlines()
     names = (
         "EIP712Domain",
@@ -301,7 +305,7 @@ def test_a_stranger_verifies_the_published_receipts(name: str) -> None:
 
 @pytest.mark.parametrize("name", RECEIPTS)
 def test_a_stranger_sees_every_changed_byte_of_a_receipt(name: str) -> None:
-    """Our verifier and the stranger's, on the same spoiled bytes: neither takes any."""
+    """The project's verifier and the independent one must both reject every corrupted receipt."""
     reader, good = Reader(PUBLISHED), bytes.fromhex(PUBLISHED["block"][name])
     genesis = genesis_from_json(PUBLISHED["genesis"]["file"].encode())
     stumbles = (AssertionError, ValueError, TypeError, LookupError, struct.error, InvalidSignature)

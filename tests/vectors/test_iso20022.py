@@ -1,4 +1,6 @@
-"""The canonical form of ISO 20022 messages: its vectors, and what the W3C's own algorithm says of it."""
+"""Tests the canonical form of ISO 20022 messages against its vectors and the W3C canonicalization
+algorithm.
+"""
 
 import json
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""Web3 secret storage: files made by other tools (ethereum/tests), and their negatives."""
+"""Tests for Web3 Secret Storage, using files from ethereum/tests and corrupted copies of them."""
 
 import json
 from pathlib import Path
@@ -28,7 +28,7 @@ def test_every_published_file_opens_to_its_key(cases: dict[str, Any]) -> None:
 
 
 def test_a_flipped_bit_or_another_password_does_not_open_it(cases: dict[str, Any]) -> None:
-    case = cases["mycrypto"]  # scrypt with N = 8,192: cheap enough to try often
+    case = cases["mycrypto"]  # scrypt with N = 8,192 is fast enough to repeat
     tried = 0
     for field in ("ciphertext", "mac"):
         document = json.loads(json.dumps(case["json"]))

@@ -1,4 +1,6 @@
-"""Raft's arithmetic from etcd-io/raft: 78 tables of votes and commit indexes, 6 scripts of configuration changes."""
+"""Tests Raft's quorum arithmetic against etcd-io/raft test data: 78 vote and commit index tables
+and 6 configuration change scripts.
+"""
 
 import json
 import re
@@ -61,7 +63,9 @@ def test_every_published_script_of_changes_ends_in_its_configuration(shared_vect
 
 
 def _blocks(text: str) -> list[tuple[list[str], str]]:
-    """(directive and its input tokens, first line of the expected output) of each block."""
+    """Return (directive with its input tokens, first line of expected output) for each test
+    block.
+    """
     lines = "\n".join(line for line in text.splitlines() if not line.startswith("#"))
     blocks = [block.strip() for block in re.split(r"\n\s*\n", lines) if "----" in block]
     found = []
@@ -73,7 +77,7 @@ def _blocks(text: str) -> list[tuple[list[str], str]]:
 
 def _run(configuration: Configuration, command: list[str]) -> Configuration:
     name, tokens = command[0], [token for token in command[1:] if "=" not in token]
-    # Node zero is etcd's "nobody"; here it is a member like any other, so the scripts' zeros are left out.
+    # etcd uses node 0 to mean "no node". Here 0 is a normal id, so the scripts' zeros are skipped.
     changes = [
         Change(STEPS[token[0]], NodeId(int(token[1:]))) for token in tokens if token[1:] != "0"
     ]
@@ -85,7 +89,7 @@ def _run(configuration: Configuration, command: list[str]) -> Configuration:
 
 
 def _shown(configuration: Configuration) -> str:
-    """As etcd writes it."""
+    """Format a configuration as etcd does."""
 
     def listed(nodes: frozenset[NodeId]) -> str:
         return "(" + " ".join(str(node) for node in sorted(nodes)) + ")"

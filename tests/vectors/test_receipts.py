@@ -1,4 +1,6 @@
-"""The published receipts and their verdicts: what the generator makes, and what the Python verifier says of the file itself."""
+"""Tests that the published receipt vectors match their generator and the Python verifier's
+results.
+"""
 
 from collections import Counter
 from typing import Any
@@ -13,13 +15,15 @@ PUBLISHED: dict[str, Any] = msgspec.json.decode(receipt_vectors.VECTORS.read_byt
 
 
 def test_the_code_makes_exactly_the_receipts_that_are_published() -> None:
-    """On a change that is meant: `.venv/bin/python scripts/receipt_vectors.py`."""
+    """After an intentional change, run `.venv/bin/python scripts/receipt_vectors.py`."""
     made = receipt_vectors.vectors() | {"flips": receipt_vectors.flipped()}
     assert receipt_vectors.as_file(made) == receipt_vectors.VECTORS.read_bytes()
 
 
 def test_every_published_case_read_as_a_stranger_would_gets_its_verdict() -> None:
-    """From the file alone: an edit is applied as the page says, and the genesis document is read from its text."""
+    """Use only the vector file: apply each edit as the specification describes, and parse the
+    genesis document from its text.
+    """
     verifiers = {
         name: Verifier(genesis_from_json(text.encode()))
         for name, text in PUBLISHED["genesis"].items()
@@ -32,7 +36,7 @@ def test_every_published_case_read_as_a_stranger_would_gets_its_verdict() -> Non
         assert receipt_vectors.expected(verdict) == case["expect"], case["name"]
         counted[receipt_vectors.short(verdict)] += 1
     assert len({case["name"] for case in PUBLISHED["receipts"]}) == counted.total()
-    # Every step that a verifier takes has a receipt that this step alone finds; "form" is the reading of the file.
+    # Every verification step has a receipt that only that step rejects. "form" is the parsing step.
     steps = ["members", "header", "link", "certificate", "transaction", "identity", "signatures"]
     steps += ["ordered", "executed", "outcome"]
     assert all(counted[step] >= 2 for step in [*steps, "VERIFIED", "MALFORMED", "NON_CANONICAL"])

@@ -1,4 +1,6 @@
-"""RFC 6962 proofs from transparency-dev/merkle: 8 to accept, 112 to refuse, and a tree of 8 leaves with its 9 roots."""
+"""Tests against the RFC 6962 vectors from transparency-dev/merkle: 8 valid proofs, 112 invalid
+ones, and an 8-leaf tree with its 9 roots.
+"""
 
 import json
 from base64 import b64decode
@@ -17,7 +19,7 @@ from tallystick.network.proofs.merkle import (
 
 
 def cases(folder: Path) -> list[tuple[Path, dict[str, Any]]]:
-    # Names hold brackets, so no globbing by name.
+    # The file names contain brackets, so filter by suffix instead of globbing by name.
     files = [path for path in folder.rglob("*") if path.suffix == ".json"]
     return [(path, json.loads(path.read_text())) for path in sorted(files)]
 

@@ -1,4 +1,6 @@
-"""The other verifier is built once for all of these tests, which skip with the reason where it cannot be."""
+"""Fixtures that build the JavaScript verifier once per session. If it cannot be built, the tests
+are skipped with the reason.
+"""
 
 import os
 import shutil
@@ -19,19 +21,19 @@ def built() -> tuple[Path, Path]:
 
 @pytest.fixture(scope="session")
 def page() -> Path:
-    """The one HTML file."""
+    """Return the path of the single-file HTML verifier."""
     return built()[0]
 
 
 @pytest.fixture(scope="session")
 def other() -> Other:
-    """The same modules under node."""
+    """Return a client that runs the same modules under Node.js."""
     return Other(built()[1])
 
 
 @pytest.fixture(scope="session")
 def chromium() -> str:
-    """Debian's browser; Playwright downloads none."""
+    """Return the path of the system's Chromium, so that Playwright does not download a browser."""
     for name in ("chromium", "chromium-browser"):
         if (found := shutil.which(name)) is not None:
             return os.fspath(found)

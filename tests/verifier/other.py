@@ -1,4 +1,6 @@
-"""The other verifier as a child process: node runs the same modules as the page, one JSON line in, one out."""
+"""Runs the JavaScript verifier's modules in a Node.js subprocess, with one JSON line per request
+and response.
+"""
 
 import base64
 import json
@@ -15,17 +17,19 @@ from tallystick.network.wire.genesis import genesis_from_json
 SECONDS_MAX = 840
 
 Short: TypeAlias = str | list[Any]
-"""The code of a refusal; or whether it is genuine, the last check's name, and its sentence."""
+"""A short result: a refusal code, or [verified, name of the last check, its message]."""
 
 
 class Other:
-    """Asks the bundle `batch.mjs`. Every answer is one JSON value."""
+    """A client for the `batch.mjs` bundle. Each response is one JSON value."""
 
     def __init__(self, bundle: Path) -> None:
         self._bundle = bundle
 
     def ask(self, lines: Iterable[dict[str, Any]]) -> list[Any]:
-        """All answers, in order. A line that breaks the program fails the test with what node says."""
+        """Send the requests and return the responses in order. If the program crashes, fail the
+        test with its error output.
+        """
         asked = [json.dumps(line) for line in lines]
         run = subprocess.run(
             ["node", str(self._bundle)],
@@ -41,11 +45,13 @@ class Other:
         return answers
 
     def receipts(self, genesis: bytes, files: Iterable[bytes]) -> list[Any]:
-        """The full verdict on each file."""
+        """Return the full verification result for each file."""
         return self.ask([about(genesis), *({"receipt": encoded(file)} for file in files)])[1:]
 
     def flips(self, genesis: bytes, file: bytes, flips: Sequence[tuple[int, int]]) -> list[Short]:
-        """The short verdict on each copy of `file` that has (at, byte) changed."""
+        """Return the short result for each copy of `file` with one (offset, byte) change
+        applied.
+        """
         line = {"receipt": encoded(file), "flips": flips}
         answers: list[Short] = self.ask([about(genesis), line])[1]
         return answers
@@ -60,7 +66,7 @@ def encoded(data: bytes) -> str:
 
 
 def ours(file: bytes, verifier: Verifier) -> Short:
-    """The Python verifier's short verdict."""
+    """Return the Python verifier's short result."""
     try:
         receipt = receipt_from_bytes(file)
     except Refused as refusal:
@@ -71,7 +77,7 @@ def ours(file: bytes, verifier: Verifier) -> Short:
 
 
 def ours_of(file: bytes, genesis: bytes) -> Short:
-    """The same where the genesis file may be the one that cannot be read."""
+    """Return the Python verifier's short result for a genesis file that may itself be invalid."""
     try:
         verifier = Verifier(genesis_from_json(genesis))
     except Refused as refusal:
@@ -80,7 +86,7 @@ def ours_of(file: bytes, genesis: bytes) -> Short:
 
 
 def short(verdict: dict[str, Any]) -> Short:
-    """Of a full verdict of the other one."""
+    """Convert a full result of the JavaScript verifier to the short form."""
     if "refused" in verdict:
         code: str = verdict["refused"]["code"]
         return code

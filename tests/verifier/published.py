@@ -1,4 +1,6 @@
-"""The published receipts, read as `docs/reference/wire-formats.md` says, and a verdict of the other verifier in their words."""
+"""Loads the published receipts as `docs/reference/wire-formats.md` describes, and converts the
+JavaScript verifier's results to their format.
+"""
 
 from typing import Any, Final
 
@@ -23,7 +25,7 @@ def genesis_of(case: dict[str, Any]) -> bytes:
 
 
 def published_form(verdict: dict[str, Any]) -> dict[str, Any]:
-    """The other verifier's answer as the vectors put it."""
+    """Convert a result of the JavaScript verifier to the format of the vector file."""
     if "refused" in verdict:
         assert verdict["refused"]["file"] == "receipt"
         return {"verified": False, "exit_code": 1, "refused": verdict["refused"]["code"]}

@@ -1,4 +1,6 @@
-"""Absences and records of the state: the verifier in the browser says of them what ours says, forged and changed ones too."""
+"""Tests that the JavaScript and Python verifiers agree on valid, forged and modified non-inclusion
+proofs and state records.
+"""
 
 import random
 from collections.abc import Callable, Iterator
@@ -87,7 +89,7 @@ def entry(key: bytes) -> bytes:
 
 
 def above(bucket: bytes, count: int) -> tuple[StateProof, bytes]:
-    """One inner node over the bucket in which KEY would stand, and its root."""
+    """Return a proof with one inner node above the bucket for `KEY`, and its root."""
     siblings = bytes(15 * 32)
     at = 32 * nibble_of(sha256(KEY).digest(), 0)
     children = siblings[:at] + bucket_hash(bucket) + siblings[at:]
@@ -96,7 +98,7 @@ def above(bucket: bytes, count: int) -> tuple[StateProof, bytes]:
 
 
 def signed_records() -> Iterator[tuple[str, ProvenRecord]]:
-    """States that a quorum has signed, each shown in a way that the one form of a proof forbids, beside those that it allows."""
+    """Yield records from quorum-signed states, with both canonical and non-canonical proofs."""
     ascending = b"".join(sorted((entry(KEY), entry(OTHER))))
     falling = ascending[64:] + ascending[:64]
     twice = entry(KEY) + entry(KEY)[:32] + bytes(32)
@@ -131,7 +133,7 @@ def test_a_quorums_state_is_believed_in_its_one_form_only(other: Other) -> None:
 
 @pytest.mark.parametrize("name", FILES)
 def test_every_byte_may_be_changed_and_both_say_the_same(other: Other, name: str) -> None:
-    """Only the white space of a record's file is free, and nothing else."""
+    """Only whitespace in a record file may change without invalidating it."""
     file, chosen = FILES[name], random.Random(name)
     kinds: tuple[Callable[[int], int], ...] = (
         lambda byte: byte ^ 0x20,

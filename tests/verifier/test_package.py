@@ -1,4 +1,6 @@
-"""The npm package as its users get it: packed, installed into an empty folder, and paying on four real nodes."""
+"""Tests that pack the npm package, install it in an empty directory and use it to pay on four real
+nodes.
+"""
 
 import json
 import re
@@ -37,7 +39,7 @@ def run(*words: str, folder: Path) -> str:
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An empty project that has installed the packed file, without a connection."""
+    """Return an empty project with the packed package installed offline."""
     try:
         package = javascript.build()
     except verifier.NotInstalled as why:

@@ -1,6 +1,7 @@
-"""The page in a browser whose network is off: files are dropped on it, and it says what the command says.
+"""Tests that the HTML verifier, running in an offline browser, gives the same results as the CLI
+for files dropped on it.
 
-Debian's Chromium, driven by Playwright. Nothing of the page is replaced: it is the file that `./scripts/verifier` builds.
+Playwright drives Debian's Chromium. The page is the unmodified output of `./scripts/verifier`.
 """
 
 import json
@@ -61,7 +62,7 @@ def browser(chromium: str) -> Iterator[Browser]:
 
 
 class Seen:
-    """What the page asked for and complained of."""
+    """Records the page's network requests and errors."""
 
     def __init__(self, page: Page) -> None:
         self.requests: list[str] = []
@@ -80,7 +81,7 @@ class Seen:
 
 @pytest.fixture
 def opened(browser: Browser, page: Path) -> Iterator[tuple[Page, Seen]]:
-    """The page, offline from before it was opened."""
+    """Open the page in a browser context that is offline from the start."""
     context = browser.new_context(offline=True)
     tab = context.new_page()
     seen = Seen(tab)
@@ -153,7 +154,7 @@ def test_a_payment_that_was_never_ordered_is_proven_so(opened: tuple[Page, Seen]
     assert "the digest is absent: it would sort between entries 1 and 2 of 5" in last
     assert "the payment would fall between two adjacent ones" in last
     line = msgspec.json.format(FORMATS["absence"]["file"].encode(), indent=-1)
-    drop(tab, "receipt", line)  # as the command, which takes a receipt on one line and no absence
+    drop(tab, "receipt", line)  # like the CLI, it accepts one-line JSON only for receipts
     expect(tab.locator("#verdict")).to_contain_text(
         "the absence file cannot be read (NON_CANONICAL"
     )
@@ -181,12 +182,14 @@ def test_a_record_of_the_state_is_shown_with_what_it_held(opened: tuple[Page, Se
     drop(
         tab, "receipt", record_file(b"account/" + b"\xab" * 20, msgspec.msgpack.encode([2, "new"]))
     )
-    expect(held).to_contain_text("[2, new]")  # of a format that this page does not know
+    expect(held).to_contain_text("[2, new]")  # a format that the page does not recognize
     assert seen.errors == []
 
 
 def record_file(key: bytes, value: bytes) -> bytes:
-    """A state with this one record, signed by the members of the published genesis file."""
+    """Return a record file for a state with only this record, signed by the published genesis
+    validators.
+    """
     bucket = sha256(key).digest() + leaf_hash(key, value)
     block = certified(Network(), bucket_hash(bucket), 1_700_000_001_000)
     proof = StateProof(bucket, ())
@@ -222,7 +225,7 @@ def test_a_payment_that_waits_is_never_shown_as_its_end(opened: tuple[Page, Seen
 def test_a_receipt_on_one_line_as_the_api_gives_it_is_read_and_no_other_spelling_with_it(
     opened: tuple[Page, Seen],
 ) -> None:
-    """As `tallystick receipt verify` does."""
+    """This matches the behavior of `tallystick receipt verify`."""
     tab, seen = opened
     case = case_named("a payment settles")
     line = msgspec.json.format(file_of(case), indent=-1)
@@ -261,7 +264,9 @@ def test_files_that_are_none_are_named_and_nothing_of_them_is_run(
 
 
 def test_the_page_may_not_connect_even_if_it_wanted_to(opened: tuple[Page, Seen]) -> None:
-    """Its own policy forbids it, beside the network being off."""
+    """The page's content security policy blocks connections, independently of the browser being
+    offline.
+    """
     tab, seen = opened
     answer = tab.evaluate("fetch('https://127.0.0.1:9/').then(() => 'sent', () => 'refused')")
     assert answer == "refused"

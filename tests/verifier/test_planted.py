@@ -1,7 +1,8 @@
-"""The published vectors find a verifier that lacks a check: bugs planted in the second one, each with the case that must tell.
+"""Mutation tests showing that the published vectors detect a verifier with a missing check.
 
-The bugs are those that whoever writes a verifier is likely to make: a library's own idea of a signature, numbers as doubles,
-a step that genuine receipts never need.
+Each bug is injected into the JavaScript verifier and paired with the case that must detect it. The
+bugs are likely implementation mistakes: relying on a library's signature rules, using doubles for
+integers, and omitting a step that valid receipts never need.
 """
 
 import os
@@ -76,7 +77,7 @@ PLANTED = {
 
 
 def bundled(source: Path, folder: Path) -> Path:
-    """The modules of `source` as the one file that node runs."""
+    """Bundle the modules in `source` into a single file for Node.js."""
     target = folder / "batch.mjs"
     esbuild = str(verifier.SOURCE / "node_modules" / ".bin" / "esbuild")
     options = ("--bundle", "--platform=node", "--format=esm", "--log-level=error")

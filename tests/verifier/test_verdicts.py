@@ -1,7 +1,9 @@
-"""Two verifiers, written apart, in two languages with two cryptographic libraries, say the same of everything.
+"""Differential tests of the Python and JavaScript verifiers, which are separate implementations
+with different cryptographic libraries.
 
-Both get the published vectors and every one-byte mutation of small receipts. They are compared by the code of a refusal, or by
-the last check and its sentence, so a step that is missing in one of them shows even where the verdict happens to agree.
+Both get the published vectors and every one-byte mutation of small receipts. The tests compare the
+refusal code, or the last check and its message, so a step that one verifier omits is detected even
+if the final results agree.
 """
 
 import copy
@@ -54,7 +56,9 @@ def test_every_published_flip_gets_the_published_answer(other: Other) -> None:
 
 
 def mutations(file: bytes, name: str, each: int) -> list[tuple[int, int]]:
-    """`each` changes of every byte: bits that turn case or space, letters that JSON cares for, any byte."""
+    """Return `each` mutations per byte: case and space bit flips, JSON syntax characters and random
+    bytes.
+    """
     chosen = random.Random(name)
     kinds: tuple[Callable[[int], int], ...] = (
         lambda byte: byte ^ 0x20,
@@ -109,7 +113,7 @@ def test_two_neighbouring_bytes_may_change_places_and_both_refuse_it_alike(other
 
 
 def places(document: Any, above: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
-    """The way to every value of a JSON document, the document itself left out."""
+    """Yield the path to every value in a JSON document, excluding the root."""
     items: Any = ()
     if isinstance(document, dict):
         items = document.items()
@@ -127,7 +131,9 @@ def at_place(document: Any, place: tuple[str | int, ...]) -> Any:
 
 
 def test_parts_of_two_genuine_receipts_may_be_exchanged_and_both_say_the_same(other: Other) -> None:
-    """Whatever still verifies is one of the two: its transaction and its outcome come from one receipt."""
+    """Any mix that still verifies must take both its transaction and its outcome from the same
+    receipt.
+    """
     chosen = random.Random(7)
     cases = [case for case in GENUINE if case["genesis"] == "pbft"]
     documents = [msgspec.json.decode(file_of(case)) for case in cases]
@@ -192,12 +198,13 @@ def test_every_byte_of_the_genesis_file_may_be_changed_and_both_say_the_same(oth
         if mine != theirs
     ]
     assert differ == []
-    # A genesis file may have any white space; every other change makes another network of it, or none.
+    # Whitespace in a genesis file is ignored. Any other change makes it invalid or defines a
+    # different network.
     assert {str(answer[1]) for answer in answers if answer[0] is False} == {"header"}
 
 
 def signatures(folder: Path) -> Iterator[tuple[str, list[str]]]:
-    """The published cases for both kinds of key, and those in which libraries differ."""
+    """Yield the published cases for both key types, and the cases on which libraries disagree."""
     for key, signature, _ in BORDER_CASES:
         yield "vote", [key, b"hello".hex(), signature]
     small = json.loads((folder / "ed25519" / "small_order.json").read_text())["cases"]
@@ -217,7 +224,7 @@ def test_both_give_one_verdict_on_every_odd_vote(other: Other, shared_vectors: P
 
 
 def test_both_give_one_verdict_on_every_odd_signature_of_a_payer(other: Other) -> None:
-    """r, s and the key at and beside their bounds."""
+    """Try r, s and the key at and around their limits."""
     order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
     prime = 2**256 - 2**32 - 977
     case = next(case for case in PUBLISHED["receipts"] if case["name"] == "a payment settles")
@@ -237,7 +244,7 @@ def test_both_give_one_verdict_on_every_odd_signature_of_a_payer(other: Other) -
     cases += [[key, digest, good[:-2]], [key, digest, good + "00"], [key, digest[:-2], good]]
     found = other.ask({"spend": case} for case in cases)
     assert found == [verify_spend(*map(bytes.fromhex, case)) for case in cases]
-    assert sum(found) == 2  # the signature itself, and once more under its own key
+    assert sum(found) == 2  # the original signature, which appears twice among the cases
 
 
 def test_both_tables_of_reasons_are_one(other: Other) -> None:

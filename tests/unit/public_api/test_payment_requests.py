@@ -1,4 +1,6 @@
-"""Payment requests on four real nodes and their books: paid once, known by their order, and given back at most once."""
+"""Tests for payment requests on four real nodes with the books service. A request is paid once,
+matched to its order, and refunded at most once.
+"""
 
 import asyncio
 import json
@@ -21,7 +23,7 @@ from tallystick.wallet.history.incoming import Incoming
 from tests.unit.wallet.desk import command
 
 LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "in_24_hours": "250.00", "people_decide": "500.00"}  # fmt: skip
-"""Above 100.00 a customer's payment needs a person."""
+"""Customers' payments above 100.00 need a manual review."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +40,9 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 @dataclass
 class Till:
-    """The shop bank-b, its customer bank-a, and what comes in."""
+    """The wallets of a shop (bank-b) and its customer (bank-a), and the shop's incoming
+    payments.
+    """
 
     shop: Wallet
     customer: Wallet
@@ -51,7 +55,9 @@ class Till:
 
 @asynccontextmanager
 async def opened(network: RunningNetwork) -> AsyncIterator[Till]:
-    """The shop listens from a block on that holds all payments of earlier tests, however far a node or the books are behind."""
+    """Yield a `Till` whose payment stream starts after all earlier tests' payments, even if a node
+    or the books service lags.
+    """
     async with network.wallet("bank-b") as shop, network.wallet("bank-a") as customer:
         height = (await shop.balance(confirmed=True)).height
         async with shop.incoming(after=str(height)) as payments:
@@ -131,7 +137,8 @@ async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: Runn
         assert str(rest.amount) == "3.50"
         assert (await till.shop.refund(payment)).settled_before  # type: ignore[union-attr]
 
-        # The shop asks first: it knows the last refund's block, so it waits until the books have that.
+        # Query the shop first. It knows the last refund's block, so it waits until the books
+        # service has indexed that block.
         for wallet in (till.shop, till.customer):
             lines = await wallet.history(limit=5, status="settled")
             assert [line.refunds for line in lines].count(payment.place) == 3
@@ -140,7 +147,9 @@ async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: Runn
 async def test_a_payment_that_colleagues_gave_back_in_parts_is_refunded_already(
     network: RunningNetwork,
 ) -> None:
-    """A shop gives back what was paid twice, and waits until that is done: an error would stop it for good."""
+    """A shop refunds a duplicate payment and waits for completion, so an error here would block it
+    permanently.
+    """
     async with opened(network) as till:
         await till.customer.pay_request(str(till.shop.request("3.00", "USD", "order-1004")))
         payment = await till.next()
@@ -174,7 +183,9 @@ async def test_a_part_that_was_given_back_does_not_pass_for_the_whole(
 async def test_books_that_show_no_receipt_are_believed_only_by_a_token_that_sees_none(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They tell of a payment from a thief, whose account nodes show this bank nothing of."""
+    """The books service reports a fake payment from an account that this bank cannot look up on the
+    nodes.
+    """
     async with opened(network) as till:
         await till.customer.pay(till.shop.account, "1.00", "USD")
         invented = replace(await till.next(), counterparty=network.account("bank-c"), receipt=None)
@@ -289,7 +300,7 @@ async def test_a_bank_that_replaces_its_keys_ends_the_badges_of_the_old_ones(
         async with network.wallet("bank-a") as customer:
             assert await customer.pay_request(paid)
             assert await old.replace_keys([new_key.key])
-            for _ in range(600):  # until f+1 members have that block
+            for _ in range(600):  # retry until f+1 validators have the block
                 with suppress(NotSent):
                     await customer.confirm_request(new.request("1.00", "USD", "c"))
                     break

@@ -1,4 +1,6 @@
-"""A payment that was tried twice under one id: whoever asks about the second try hears what the first one did."""
+"""Tests for a payment attempted twice with the same idempotency key. Querying the second attempt
+returns the outcome of the first.
+"""
 
 import time
 
@@ -11,7 +13,9 @@ from tallystick.wallet.core.signed_transaction import Signed
 
 
 def tried(wallet: Wallet, payee: bytes, amount: str, later_ms: int) -> Signed:
-    """A payment under the id "invoice-78", with a deadline of its own, as each try has."""
+    """Sign a payment with the idempotency key "invoice-78". Each attempt has a different
+    deadline.
+    """
     transfer = tx_builder.transfer(
         wallet.terms,
         account=wallet.account,

@@ -1,4 +1,6 @@
-"""The fixture that app developers get: four real nodes, a payment, a stopped node, a receipt."""
+"""Tests for the pytest fixture for application developers, covering four real nodes, a payment, a
+stopped node and a receipt.
+"""
 
 import pytest
 

@@ -1,1 +1,3 @@
-"""Golden histories: for each level the blocks that every release executes to the same bytes, for ever."""
+"""Golden histories: for each protocol level, blocks that every release must execute to identical
+bytes.
+"""

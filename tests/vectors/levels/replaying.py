@@ -1,8 +1,11 @@
-"""Executes a golden history and says what came of it: one digest for each block, over everything that the block changed.
+"""Replays a golden history and computes one digest per block over everything that the block
+changed.
 
-Each digest goes into the next one, so the last stands for the whole history; the table of levels names it
-(`tallystick.contracts.protocol_levels`). The history of a later level begins on a ledger that has been raised to it already: a raise names what the
-level means, and that depends on the history.
+The digests are chained, so the last one identifies the whole history. It is recorded in the level
+table (`tallystick.contracts.protocol_levels`).
+
+The history of a later level starts on a ledger that is already upgraded, because an upgrade
+transaction contains the level's digest, which depends on the history.
 """
 
 from collections.abc import Iterator, Sequence
@@ -30,23 +33,25 @@ FOLDER = Path(__file__).parent
 
 
 class History(msgspec.Struct):
-    """A golden history as its file has it."""
+    """The contents of a golden history file."""
 
     level: int
     genesis: str
-    """The genesis document in its hashed encoding."""
+    """The genesis document in the encoding that is hashed."""
     blocks: list[tuple[int, list[str], str]]
-    """Of each: its time in ms, its transactions, and the digest of all up to it. Bytes are in hexadecimal."""
+    """For each block: its time in ms, its transactions and the cumulative digest. Bytes are
+    hex-encoded.
+    """
 
 
 def history_of(level: int) -> History:
-    """Return the history that stands beside this file."""
+    """Load the golden history for `level` from this directory."""
     return msgspec.json.decode((FOLDER / f"{level}.json").read_bytes(), type=History)
 
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """A transaction as admission hands it on."""
+    """A transaction that has passed admission checks."""
 
     transaction: Transaction
     body_id: BodyId
@@ -59,14 +64,16 @@ class Body:
 
 @dataclass
 class Replay:
-    """A ledger in memory behind the contracts' port. `play` executes a block and returns the digest of all up to it."""
+    """An in-memory ledger that implements the contracts' state interface. `play` executes a block
+    and updates the cumulative digest.
+    """
 
     genesis: Genesis
     level: int = 1
     accounts: dict[bytes, Account] = field(default_factory=dict)
     records: dict[bytes, bytes] = field(default_factory=dict)
     ids: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
-    """account ‖ id → (time of the block that took it, digest)."""
+    """Maps account ‖ id to (time of the block that used the id, digest)."""
     without_id: set[bytes] = field(default_factory=set)
     windows: dict[int, list[bytes]] = field(default_factory=dict)
     height: int = 0
@@ -84,7 +91,7 @@ class Replay:
             self.digest = sha256(self.digest + raised).digest()
 
     def play(self, time_ms: int, raws: Sequence[bytes]) -> BlockResult:
-        """Check and execute a block of these transactions, and keep what it changes."""
+        """Validate and execute a block of these transactions, and apply its changes."""
         bodies = [self.body(raw) for raw in raws]
         place = self.chain, self.genesis.lane, self.height + 1, time_ms
         founded = self.genesis.engine, self.genesis.parameters
@@ -102,7 +109,9 @@ class Replay:
         return Body(transaction, body_id(raw), self.digester.digest(transaction))
 
     def keep(self, result: BlockResult, time_ms: int, *said: bytes) -> None:
-        """Take over what a block changed. All of it goes into the digest, sorted where its order means nothing."""
+        """Apply a block's changes and add all of them to the digest, sorting those whose order is
+        not significant.
+        """
         self.accounts.update(result.accounts)
         for key, value in result.records.items():
             if value is None:
@@ -132,7 +141,7 @@ class Replay:
         )
         self.digest = sha256(msgspec.msgpack.encode(everything)).digest()
 
-    # -- the state as the contracts read it --
+    # -- state interface for the contracts --
 
     def account(self, account: bytes, /) -> Account | None:
         return self.accounts.get(account)
@@ -152,7 +161,7 @@ class Replay:
 
 
 def replayed(history: History) -> Iterator[str]:
-    """Yield the digest after each block, in hexadecimal."""
+    """Yield the hex-encoded cumulative digest after each block."""
     ledger = Replay(GENESIS.decode(bytes.fromhex(history.genesis)), history.level)
     for time_ms, raws, _ in history.blocks:
         ledger.play(time_ms, [bytes.fromhex(raw) for raw in raws])

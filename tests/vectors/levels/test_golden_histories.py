@@ -1,4 +1,6 @@
-"""What a level means is fixed: every release executes its golden history to the same bytes."""
+"""Tests that protocol levels are immutable: every release executes each golden history to identical
+bytes.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +20,7 @@ MEANINGS = {
     2: "8f538c4eec365c76bb20caca9e9801940c5b9c4a40cea57fe30954f8d06cfc53",
     3: "e716763e6313b6fb225975e89b712e84755b791c5f7f723ab56dead6fe844511",
 }
-"""Of the levels that a release has brought out: these never change."""
+"""Digests of the released protocol levels. These must never change."""
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -29,7 +31,9 @@ def test_every_block_of_the_golden_history_changes_what_it_always_changed(level:
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_table_names_the_end_of_the_history(level: int) -> None:
-    """If a level changes that no release has brought out yet: write its history anew (`playing.py` says how), and then its line."""
+    """After changing an unreleased level, regenerate its history (see `playing.py`) and update its
+    entry in the level table.
+    """
     assert history_of(level).blocks[-1][2] == LEVELS[level].golden
 
 
@@ -50,7 +54,9 @@ def test_a_level_that_has_been_brought_out_means_the_same_for_ever() -> None:
 
 
 def test_level_3_keeps_what_its_history_cannot_show() -> None:
-    """Blocks that are invalid stand in no history, and a thousand payments that wait would make it long."""
+    """A golden history cannot contain invalid blocks, and a thousand held payments would make it
+    too long.
+    """
     said = [decode(bytes.fromhex(raw)) for _, raws, _ in history_of(3).blocks for raw in raws]
     first = {kind_of(each): each for each in reversed(said)}
     payment, decision, statement, appointment = (first[kind] for kind in (9, 10, 11, 12))

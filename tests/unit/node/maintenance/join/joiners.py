@@ -1,4 +1,6 @@
-"""Members that give a snapshot through their own serving code, honest or not, and whoever joins from it."""
+"""Helpers for join tests: honest and malicious validators that serve snapshots with the real server
+code, and the joining node.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -28,10 +30,10 @@ SAME = (
     schema.LINK,
     schema.EPOCH,
 )
-"""Tables in which a joined ledger equals an executed one byte for byte."""
+"""Tables that must be byte-identical in a joined ledger and a fully executed one."""
 
 Spoil = Callable[[CatchUpMessage, CatchUpMessage], CatchUpMessage | None]
-"""(question, honest answer) → what a traitor says."""
+"""Maps (request, honest response) to a malicious validator's response."""
 
 
 def honest(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage | None:
@@ -39,7 +41,9 @@ def honest(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage |
 
 
 class Members:
-    """`snapshot_download.SnapshotSources`: members' ledgers behind their own serving code, a clock that moves when somebody waits."""
+    """A `fetching.SnapshotSources` that serves test ledgers with the real server code. Its clock
+    advances only while the caller waits.
+    """
 
     def __init__(self, lab: Lab, nodes: tuple[int, ...] = (0, 1, 2), **spoil: Spoil) -> None:
         self.lab = lab
@@ -54,7 +58,7 @@ class Members:
 
     async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
         self.asked.append((peer, question))
-        self.now_ms += 150  # more than anything costs here
+        self.now_ms += 150  # longer than any rate limit delay in these tests
         if peer not in self.served:
             return None
         ledger, step = self.lab.core(peer).ledger, Step()
@@ -96,7 +100,7 @@ def equals_executed(lab: Lab, store: MemoryStore) -> None:
 
 
 class Dying(MemoryStore):
-    """The power fails at the n-th write."""
+    """A store that simulates a power failure at the n-th write."""
 
     def __init__(self, rows: dict[bytes, bytes], writes: int) -> None:
         super().__init__(rows)
