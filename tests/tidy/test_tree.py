@@ -1,4 +1,6 @@
-"""The house is in order: links, floors, addresses, and the links of the documents."""
+"""Checks the repository layout: symlinks, import layers, hard-coded addresses and links in
+documents.
+"""
 
 import re
 import subprocess
@@ -84,7 +86,9 @@ def test_every_folder_with_code_is_a_package() -> None:
 
 
 def test_no_tracked_file_names_a_place_on_somebodys_machine() -> None:
-    """Nor the address of a package index: what a checkout needs is found on the machine that runs it."""
+    """Package index URLs are forbidden too. A checkout must use the configuration of the machine
+    that it runs on.
+    """
     places = re.compile(
         r"(?<![\w.])/(?:home|root|Users|work)/\w|--(?:extra-)?index-url|/simple/?\b.*pypi|pypi\.org|pythonhosted|registry\.npmjs"
     )

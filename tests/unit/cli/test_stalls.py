@@ -112,7 +112,7 @@ def test_a_silent_node_is_said_to_be_silent_and_its_last_diagnosis_is_read(folde
     assert "no halt diagnosis" in run(folder).output
 
 
-# -- evidence list -------------------------------------------------------------------------------------------------------
+# -- evidence list --
 
 BLOCK = json.loads((Path(__file__).parents[2] / "vectors" / "formats.json").read_text())["block"]
 TEXTS = [BLOCK["evidence"]["commits_file"], BLOCK["evidence_epoch_1_file"]]

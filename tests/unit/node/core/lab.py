@@ -148,7 +148,7 @@ class Lab:
             if other.replica is not None:
                 self.post(other, PeerDown(box.node))
 
-    # -- events --------------------------------------------------------------------------------------------------------
+    # -- events --
 
     def post(self, box: Box, event: Event) -> None:
         self.queue.append((box, box.life, event))
@@ -288,7 +288,7 @@ class Lab:
     def said(self, sender: int) -> list[Message]:
         return [MESSAGE.decode(frame[1:]) for who, _, frame in self.sent if who == sender and frame[0] == Channel.CONSENSUS]  # fmt: skip
 
-    # -- transactions --------------------------------------------------------------------------------------------------
+    # -- transactions --
 
     def root(self, bank: int) -> AccountId:
         return account_id(self.purse.chain, ParticipantId(bank), 0)

@@ -40,7 +40,7 @@ def rows(lab: Lab, node: int, prefix: bytes) -> list[tuple[bytes, bytes]]:
     return list(lab.box(node).store.scan(prefix))
 
 
-# -- batches -----------------------------------------------------------------------------------------------------------
+# -- batches --
 
 
 def test_nothing_is_said_to_be_received_before_it_is_durable() -> None:
@@ -181,7 +181,7 @@ def test_what_expired_while_the_node_was_down_leaves_the_pool_with_the_next_bloc
     assert lab.core(1).status().view == view, "nothing is owed any more"
 
 
-# -- the ledger --------------------------------------------------------------------------------------------------------
+# -- the ledger --
 
 
 def test_a_restarted_node_has_the_same_ledger_and_goes_on() -> None:

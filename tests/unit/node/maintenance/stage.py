@@ -21,8 +21,8 @@ DERIVED = (
 
 
 def grown(parameters: Parameters | None = None) -> Lab:
-    """Return a four-validator network with settled payments, one rejected payment, one consumed by
-    its body id only, and one pending on two nodes.
+    """Return a four-validator network with settled payments, one rejected payment, and one that
+    reuses an id and is therefore consumed by its body id only.
     """
     lab = Lab() if parameters is None else Lab(parameters=parameters)
     lab.answer(0, lab.issue())

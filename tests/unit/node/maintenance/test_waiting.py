@@ -65,9 +65,7 @@ def test_a_changed_place_of_an_end_is_found(stage: tuple[Waiting, dict[str, Outc
 
 
 def ends_in(ledger: Ledger, began: dict[str, Outcome]) -> dict[str, Status]:
-    """Return the status of each payment as a client reads it from `ledger`, together with the
-    signed transaction.
-    """
+    """Return each payment's status, checking that its receipt contains the signed transaction."""
     reader, found = LedgerReader(ledger), {}
     for name, outcome in began.items():
         place = reader.locate(AccountId(outcome.account), PaymentId(outcome.id))

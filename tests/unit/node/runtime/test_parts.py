@@ -50,7 +50,7 @@ from tallystick.server.process.supervisor import (
     run_process,
 )
 
-# Key files ------------------------------------------------------------------------------------------
+# -- key files --
 
 
 @pytest.mark.parametrize("password", [None, b"correct horse"])
@@ -120,7 +120,7 @@ def test_keys_that_an_editor_has_saved_again_are_the_same_keys(
     assert spki_hash(spoil((tmp_path / "crt").read_bytes())) == pinned
 
 
-# Verifiers ------------------------------------------------------------------------------------------
+# -- verifiers --
 
 
 class Length:
@@ -198,7 +198,7 @@ def test_workers_are_bounded(make: Callable[[int], PoolVerifiers]) -> None:
             make(number)
 
 
-# Redaction and logs ---------------------------------------------------------------------------------
+# -- redaction and logs --
 
 
 @pytest.mark.control("PCI 8.3.2", "secrets are redacted from logs")
@@ -294,7 +294,7 @@ def test_a_start_is_told_where_a_service_sees_nothing_of_the_machine(
     assert seen == pytest.approx(began, abs=1.5)
 
 
-# The supervisor -------------------------------------------------------------------------------------
+# -- the supervisor --
 
 
 def _part(name: str, story: list[str], fails: str = "") -> NodeComponent:

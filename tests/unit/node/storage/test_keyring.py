@@ -17,7 +17,7 @@ from tallystick.node.storage.key_sources import file_system_of, make_key_file, o
 from tallystick.node.storage.keyring import FILES, Keyring, KeyringDamaged, head_of, is_sealed
 from tests.unit.node.storage.sealed_folder import NEW, OLD
 
-# -- keys --------------------------------------------------------------------------------------------------------------
+# -- keys --
 
 
 def test_a_made_key_file_is_its_owners_alone_and_never_overwritten(tmp_path: Path) -> None:

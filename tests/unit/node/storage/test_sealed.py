@@ -245,7 +245,7 @@ def test_a_row_under_a_key_that_the_ring_does_not_hold_says_so(tmp_path: Path) -
     store.close()
 
 
-# -- nonces ------------------------------------------------------------------------------------------------------------
+# -- nonces --
 
 
 class Recorded:

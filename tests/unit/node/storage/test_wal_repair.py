@@ -220,7 +220,7 @@ def test_a_payers_bytes_that_look_like_a_later_write_keep_no_database_closed(tmp
     assert cut.opened(lost(cut.whole, cut.begin, lambda n: n == 0, 4096)) == cut.rows
 
 
-# -- the manifest ------------------------------------------------------------------------------------------------------
+# -- the manifest --
 
 
 def edit(fields: bytes, log: bytes) -> bytes:

@@ -269,8 +269,8 @@ def test_frames_that_are_none_are_counted_against_their_sender(lab: Lab, payload
 
 
 def test_a_false_acknowledgement_accepts_nothing(lab: Lab) -> None:
-    """Acknowledgements for another batch, with an invalid signature, or sent twice do not count.
-    Acceptance requires f+1 valid ones.
+    """Acknowledgements for another batch or with an invalid signature do not count. Acceptance
+    requires f+1 valid ones.
     """
     lab.cut = {(a, b) for a in range(4) for b in range(4) if a != b}
     raw = lab.pay()

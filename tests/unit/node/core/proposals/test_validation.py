@@ -211,7 +211,7 @@ def waiting(body: CheckedBody) -> PendingTransaction:
     return PendingTransaction(body, UNKNOWN_BANK, NodeId(0), b"")
 
 
-# -- block time --------------------------------------------------------------------------------------------------------
+# -- block time --
 
 
 def test_a_time_before_the_parents_is_refused_and_the_same_time_is_not(stage: Stage) -> None:

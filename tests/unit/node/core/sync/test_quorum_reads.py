@@ -14,7 +14,7 @@ from tests.sim.workload import genesis_of
 from tests.unit.node.core import lab as bench
 from tests.unit.node.core.lab import Lab
 
-# -- rounds ------------------------------------------------------------------------------------------------------------
+# -- rounds --
 
 
 def test_a_reader_that_comes_during_a_round_waits_for_the_next() -> None:
@@ -72,7 +72,7 @@ def test_rounds_of_an_earlier_life_are_below_those_of_this_one() -> None:
     assert (after.round_due(1_001, 0) or 0) > last > 0
 
 
-# -- replicas ----------------------------------------------------------------------------------------------------------
+# -- replicas --
 
 
 @pytest.fixture(params=["pbft", "raft"])

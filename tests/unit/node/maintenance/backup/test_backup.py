@@ -380,7 +380,7 @@ def test_an_answer_that_was_cut_or_changed_anywhere_is_no_backup(lab: Lab) -> No
         list(heard(whole + b"\x00", 10**6))
 
 
-# -- restoring ---------------------------------------------------------------------------------------------------------
+# -- restoring --
 
 
 def put_back(lab: Lab, backup: Path, folder: Path, level: Depth = Depth.MERKLE) -> None:

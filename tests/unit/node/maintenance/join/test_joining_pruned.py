@@ -113,7 +113,7 @@ def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(l
         joined(lab, Members(lab, (1,), _1=lying))
 
 
-# -- a network that has grown ------------------------------------------------------------------------------------------
+# -- a network that has grown --
 
 
 @pytest.fixture(scope="module")

@@ -116,7 +116,7 @@ def test_a_joined_node_goes_on_with_the_network_and_stays_equal() -> None:
     assert report.whole_from == below + 1
 
 
-# -- crashes ---------------------------------------------------------------------------------------------------------
+# -- crashes --
 
 
 def test_a_power_cut_after_any_write_leaves_what_the_next_call_goes_on_with(
@@ -205,7 +205,7 @@ def test_a_power_cut_while_a_state_is_given_up_blames_nobody(
         equals_executed(lab, store)
 
 
-# -- serving ---------------------------------------------------------------------------------------------------------
+# -- serving --
 
 
 def test_joiners_share_one_budget_and_wait_for_it(lab: Lab) -> None:

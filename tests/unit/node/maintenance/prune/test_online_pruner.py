@@ -304,7 +304,7 @@ def test_it_stops_only_once_nobody_reads_the_database_any_more() -> None:
     asyncio.run(play())
 
 
-# -- a real node -------------------------------------------------------------------------------------------------------
+# -- a real node --
 
 
 def issue_in_time(network: RealNetwork, token: str, number: int) -> None:

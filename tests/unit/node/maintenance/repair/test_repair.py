@@ -316,7 +316,7 @@ def test_a_log_that_ends_early_is_what_a_crash_leaves(
     assert rows_in(tmp_path) == rows
 
 
-# -- crashes -----------------------------------------------------------------------------------------------------------
+# -- crashes --
 
 
 class PowerLost(Exception):
