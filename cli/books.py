@@ -303,7 +303,7 @@ def init(
     """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
     the entry to add to network.json.
     """
-    from tallystick.services.books.bootstrap import BooksPlan, found_books
+    from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
 
     if network.is_dir():
         network = network / "network.json"
@@ -313,7 +313,7 @@ def init(
         fail(as_json, f"{folder} is not empty")
     _check_files(network, token, jwks, as_json)
     try:
-        entry = found_books(BooksPlan(folder, network, token, jwks, port, host))
+        entry = create_books_folder(BooksPlan(folder, network, token, jwks, port, host))
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     shown = json.dumps({"books": [entry]}, indent=2)

@@ -62,7 +62,7 @@ def run_with_books(
     from sqlalchemy import inspect
 
     from tallystick.services.books.config import database_url, load_config
-    from tallystick.services.books.database import NOT_BEGUN, open_database
+    from tallystick.services.books.database import NOT_INITIALIZED, open_database
     from tallystick.services.books.key_reconciliation import prepare
     from tallystick.services.books.read_snapshot import Books
     from tallystick.services.books.tables import GENERATIONS
@@ -77,7 +77,7 @@ def run_with_books(
         vault = open_vault(settings, config)
         try:
             if not await database.read(lambda store: inspect(store).has_table(GENERATIONS.name)):
-                raise OperationalError(NOT_BEGUN)
+                raise OperationalError(NOT_INITIALIZED)
             books = Books(database, genesis, vault=vault)
             await prepare(books)
             return await work(books, settings)

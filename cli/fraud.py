@@ -244,10 +244,12 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     import msgspec
 
-    from tallystick.services.books.queries.fraud_alerts import SILENT_MS, told_health
+    from tallystick.services.books.queries.fraud_alerts import SILENT_MS, last_health_report
 
     try:
-        found = _query_books(_settings(config), lambda books: books.database.read(told_health))
+        found = _query_books(
+            _settings(config), lambda books: books.database.read(last_health_report)
+        )
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     if found is None:

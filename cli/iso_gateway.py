@@ -26,7 +26,7 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     """
     _need_books()
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.service import run_hub
+    from tallystick.services.iso.service import run_gateway
 
     def ready(address: str) -> None:
         said = {"name": "iso", "folder": str(settings.folder), "address": address}
@@ -37,7 +37,7 @@ def run_iso(config: Config, as_json: Json = False) -> None:
 
     try:
         settings = load_config(config)
-        code = run_hub(settings, config, ready)
+        code = run_gateway(settings, config, ready)
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     raise typer.Exit(code)

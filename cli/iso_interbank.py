@@ -14,7 +14,7 @@ from tallystick.cli.output import error_text, fail, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
-    from tallystick.services.iso.interbank.commands import Desk
+    from tallystick.services.iso.interbank.commands import GatewayAdmin
     from tallystick.services.iso.interbank.gateway_descriptor import Card
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ def make_card(
     secrets; send it to the other banks.
     """
 
-    async def work(desk: "Desk") -> "tuple[Card, Path, int]":
+    async def work(desk: "GatewayAdmin") -> "tuple[Card, Path, int]":
         return await desk.make_card(address, new_keys=new_keys, add_to=add_to)
 
     card, file, missing = _with_gateway(config, work, as_json)
@@ -85,7 +85,7 @@ def trust_card(
     must be signed by that bank's root account.
     """
 
-    async def work(desk: "Desk") -> "list[tuple[Card, str]]":
+    async def work(desk: "GatewayAdmin") -> "list[tuple[Card, str]]":
         return await desk.known() if file is None else [await desk.know(file)]
 
     found = _with_gateway(config, work, as_json)
@@ -113,7 +113,7 @@ def prove_message(
     The file contains the whole message, including names and accounts.
     """
 
-    async def work(desk: "Desk") -> None:
+    async def work(desk: "GatewayAdmin") -> None:
         await desk.prove(payment, out)
 
     _with_gateway(config, work, as_json)
@@ -125,15 +125,15 @@ def prove_message(
     )
 
 
-def _with_gateway(config: Path, work: "Callable[[Desk], Awaitable[T]]", as_json: bool) -> T:
+def _with_gateway(config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool) -> T:
     """Open the gateway's files and database and run `work` on them, exiting with a message on
     error.
     """
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.interbank.commands import open_desk
+    from tallystick.services.iso.interbank.commands import open_gateway_admin
 
     async def run() -> T:
-        async with open_desk(load_config(config)) as desk:
+        async with open_gateway_admin(load_config(config)) as desk:
             return await work(desk)
 
     try:

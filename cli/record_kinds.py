@@ -7,7 +7,7 @@ from typing import Final
 from tallystick.services.books.authorship import AUTHORSHIP
 from tallystick.services.books.personal_records import KINDS as OF_THE_BOOKS
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
-from tallystick.services.iso.personal_records import HUB_RECORDS
+from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.record_kinds import Kind
 
@@ -16,5 +16,5 @@ KINDS: Final[tuple[Kind, ...]] = (
     PAYEE_RECORDS,
     AUTHORSHIP,
     PASSED_RECORDS,
-    HUB_RECORDS,
+    GATEWAY_RECORDS,
 )

@@ -35,7 +35,7 @@ def run(
     `tallystick books run` maintains.
     """
     from tallystick.services.books.config import load_config
-    from tallystick.services.books.web3_process import run_door
+    from tallystick.services.books.web3_process import run_web3_server
 
     def ready(address: str) -> None:
         print_result(
@@ -45,7 +45,7 @@ def run(
         )
 
     try:
-        code = run_door(load_config(config), config, host, port, ready)
+        code = run_web3_server(load_config(config), config, host, port, ready)
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     raise typer.Exit(code)

@@ -25,10 +25,14 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.app import make_app
 from tallystick.node.api.credential_expiry import expiring_of_node
 from tallystick.node.api.dependencies import ApiParts, Network
-from tallystick.node.api.fraud_client import ScoredPayments, asking
+from tallystick.node.api.fraud_client import ScoredPayments, scored_submitter
 from tallystick.node.api.metrics import Meters
 from tallystick.node.api.routes import ROUTES
-from tallystick.node.api.state_metrics import show_disk, show_links, show_state
+from tallystick.node.api.state_metrics import (
+    register_disk_metrics,
+    register_peer_metrics,
+    register_state_metrics,
+)
 from tallystick.node.config import NodeConfig, changes, load_config
 from tallystick.node.core.allowed_peers import may_connect
 from tallystick.node.core.ledger.ledger import Ledger
@@ -73,12 +77,12 @@ from tallystick.node.storage.key_encryption_key import KeyEncryption
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import watch_expiring
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.version import release
 from tallystick.server.process.log_setup import configure_logging
-from tallystick.server.process.supervisor import EXIT_HALTED, NodeComponent, Supervisor
+from tallystick.server.process.supervisor import EXIT_HALTED, Component, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 
@@ -100,7 +104,7 @@ class Composed:
     driver: Driver[Any, Any]
     links: Links
     api: "_Listener"
-    parts: tuple[NodeComponent, ...]
+    parts: tuple[Component, ...]
     wait_halted: Callable[[], Awaitable[str]]
     """Waits for a halt that must end the process, and returns the reason."""
     reread: Callable[[], None] = lambda: None
@@ -156,7 +160,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         )
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
         rules = ScoredPayments(lambda: driver.reader, world.network.digest)
-        scored = asking(config.score_service, driver, rules, clock, world.telemetry.registry)
+        scored = scored_submitter(
+            config.score_service, driver, rules, clock, world.telemetry.registry
+        )
         parts = ApiParts(
             network=world.network,
             node=driver,
@@ -172,7 +178,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             *_rekeying(config, store),
             *_pruning(config, replica.ledger, store, driver),
             _removal_watcher(config, replica.ledger, world.links),
-            *((NodeComponent("scores", _nothing, scored.close),) if scored else ()),
+            *((Component("scores", _nothing, scored.close),) if scored else ()),
         )
         return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
 
@@ -204,7 +210,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             **world.access,
         )
         listener = world.listener(parts, make_observer_app(parts))
-        looking = NodeComponent("observer", observer.start, observer.stop)
+        looking = Component("observer", observer.start, observer.stop)
         more = (
             *_rekeying(config, store),
             *_pruning(config, follower.ledger, store, driver),
@@ -228,11 +234,11 @@ class _SharedComponents:
         self.telemetry.watch_checks(self.verifiers.counters)
         self.links = _links(config, self.network, clock)
         self._tls_key_hash = certified_key(config.tls_certificate)
-        show_links(self.telemetry.watch, self.links)
+        register_peer_metrics(self.telemetry.watch, self.links)
         self.health = DiskHealth(config.data)
-        show_disk(self.telemetry.watch, self.health)
+        register_disk_metrics(self.telemetry.watch, self.health)
         registry = self.telemetry.registry
-        self.credentials = Credentials(
+        self.credentials = CredentialStore(
             config.jwks,
             config.principals,
             str(self.network.chain),
@@ -340,7 +346,7 @@ class _SharedComponents:
     def listener(self, parts: ApiParts, app: web.Application) -> _Listener:
         """Create the HTTPS server for `app` and register the node's gauges."""
         config = self.config
-        show_state(parts, app)
+        register_state_metrics(parts, app)
         watch_expiring(app, parts.registry, lambda: expiring_of_node(self.config))
         return _Listener(ApiServer(app, self._context), config.api_host, config.api_port)
 
@@ -349,7 +355,7 @@ class _SharedComponents:
         driver: Driver[Any, Any],
         listener: _Listener,
         opened: ExitStack,
-        more: tuple[NodeComponent, ...],
+        more: tuple[Component, ...],
         wait_halted: Callable[[], Awaitable[str]],
     ) -> Composed:
         """Put the components in startup order: storage, the driver, then peers and the API.
@@ -366,14 +372,14 @@ class _SharedComponents:
         self.links.attach(driver)
         self._log_anew = driver.rebind_logger
         parts = (
-            NodeComponent("storage", self._reserve, close),
-            NodeComponent("disk health", self.health.start, self.health.stop),
-            NodeComponent("driver", driver.start, driver.stop),
-            NodeComponent("peers", self.links.start, self.links.stop),
+            Component("storage", self._reserve, close),
+            Component("disk health", self.health.start, self.health.stop),
+            Component("driver", driver.start, driver.stop),
+            Component("peers", self.links.start, self.links.stop),
             *more,
-            NodeComponent("configuration", self._rereading.start, self._rereading.stop),
-            NodeComponent("leadership", _nothing, driver.leadership.resign),
-            NodeComponent("api", listener.start, listener.server.stop),
+            Component("configuration", self._rereading.start, self._rereading.stop),
+            Component("leadership", _nothing, driver.leadership.resign),
+            Component("api", listener.start, listener.server.stop),
         )
         reread = self._rereading.ask
         return Composed(self.config, driver, self.links, listener, parts, wait_halted, reread)
@@ -449,7 +455,7 @@ def _store(config: NodeConfig) -> NodeStore:
     )
 
 
-def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[NodeComponent, ...]:
+def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
     """Return the key rotation component if the store is encrypted. It reloads the configuration to
     find the new key.
     """
@@ -461,10 +467,10 @@ def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[NodeComponent, ...]
         return open_keys(now.storage.sources, now.source.parent)
 
     rekeying = KeyRotationService(store, keys)
-    return (NodeComponent("rekeying", rekeying.start, rekeying.stop),)
+    return (Component("rekeying", rekeying.start, rekeying.stop),)
 
 
-def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> NodeComponent:
+def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> Component:
     """Return a component that stops the node when more than f peers report that it was removed from
     the validator set.
 
@@ -488,12 +494,12 @@ def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> NodeCo
         looking[0].cancel()
         await asyncio.wait(looking)
 
-    return NodeComponent("standing", start, stop)
+    return Component("standing", start, stop)
 
 
 def _pruning(
     config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
-) -> tuple[NodeComponent, ...]:
+) -> tuple[Component, ...]:
     """Return the pruning component if an archive is configured. Archive files are encrypted with
     the store's current key.
     """
@@ -509,4 +515,4 @@ def _pruning(
     gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
     next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
     pruner = Pruner(next_gone, driver.forget, gather_s)
-    return (NodeComponent("pruning", pruner.start, pruner.stop),)
+    return (Component("pruning", pruner.start, pruner.stop),)

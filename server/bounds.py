@@ -75,12 +75,12 @@ memory.
 WAITING_PER_PRINCIPAL_MAX = 256
 """Per-principal share of `WAITING_MAX`, so that one bank cannot take all of it."""
 
-REFUSED_S = 0.1
+REFUSAL_DELAY_S = 0.1
 """Delay before refusing a rate-limited request, which allows ten refusals per second per
 connection.
 """
 
-LOOKS_PER_S_MAX = 1_000
+LOOKUPS_PER_S_MAX = 1_000
 """Maximum ledger lookups per second and principal for transactions that were refused for lack of
 capacity, at 5 µs each. Under overload the event loop has more important work, and clients resubmit
 the rest.

@@ -200,7 +200,7 @@ class RunningNetwork:
         """
         self._wait(self._come_to(outcome.receipt.outcome.height))
         if self._books is not None:
-            self._wait(self._books.come_to(outcome.receipt.outcome.height))
+            self._wait(self._books.wait_for_height(outcome.receipt.outcome.height))
         return outcome
 
     @staticmethod

@@ -23,7 +23,7 @@ from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Closed, WalletError
-from tallystick.wallet.event_loop_thread import LoopThread, told_to_caller
+from tallystick.wallet.event_loop_thread import LoopThread, queued_on_caller
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.submission.bulk import BulkWait
@@ -205,8 +205,8 @@ class BlockingWallet:
                 transactions,
                 sent_before=sent_before,
                 timeout_s=timeout_s,
-                progress=told_to_caller(progress),
-                ended=told_to_caller(ended),
+                progress=queued_on_caller(progress),
+                ended=queued_on_caller(ended),
                 wait=wait,
             )
         )

@@ -49,9 +49,9 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.reads.node_reader import Reader
-from tallystick.wallet.submission.bulk import Bulk, BulkWait
-from tallystick.wallet.submission.idempotency import Earlier
-from tallystick.wallet.submission.outcome_lookup import Resolving
+from tallystick.wallet.submission.bulk import BulkSubmission, BulkWait
+from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.outcome_lookup import OutcomePoller
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.submission.used_ids import UsedIds
 from tallystick.wallet.transport.app_token import AppToken
@@ -123,7 +123,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         """The client for the books service."""
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
-        self._earlier = Earlier(self.reader, self.checker, self.used_ids)
+        self._earlier = IdempotencyCheck(self.reader, self.checker, self.used_ids)
 
     @classmethod
     def connect(
@@ -426,7 +426,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
                 for each in transactions
             ]
         height = await self._earlier.height() if sent_before else 0
-        bulk = Bulk(
+        bulk = BulkSubmission(
             self.endpoints,
             self.checker,
             sealed,
@@ -498,7 +498,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
                     RejectReason.BAD_FIELD,
                     "the transaction does not match the given account, id or digest",
                 )
-        resolving = Resolving(self.endpoints, self.checker, plain, ours, timeout_s)
+        resolving = OutcomePoller(self.endpoints, self.checker, plain, ours, timeout_s)
         return before(await self.first_outcome(plain, await resolving.run()))
 
     async def close(self) -> None:

@@ -69,7 +69,7 @@ async def on_callers_thread(function: Callable[..., T], *args: object) -> T:
     return await done
 
 
-def told_to_caller(function: Callable[..., None] | None) -> Callable[..., None] | None:
+def queued_on_caller(function: Callable[..., None] | None) -> Callable[..., None] | None:
     """Wrap a callback so that its invocations are queued, in order, on the calling thread."""
     if function is None:
         return None

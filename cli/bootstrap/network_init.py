@@ -39,7 +39,7 @@ from tallystick.network.wire.membership import CheckpointKey, MemberEntry, Spare
 from tallystick.node.storage.key_sources import make_key_file
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.services.books.bootstrap import NAME as BOOKS
-from tallystick.services.books.bootstrap import BooksPlan, found_books
+from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
 
 BANKS_MAX: Final = 26 * 27
 """Maximum number of banks, limited by the available names: bank-a … bank-z, bank-aa … bank-zz."""
@@ -163,7 +163,7 @@ def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     invariant(not faults, "the generated genesis document is invalid", faults=faults)
     founded = CreatedNetwork(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
     (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
-    books = found_books(
+    books = create_books_folder(
         BooksPlan(
             plan.folder / "books",
             plan.folder / "network.json",

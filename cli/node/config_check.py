@@ -39,9 +39,9 @@ from tallystick.node.storage.folder_lock import FolderInUse
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.keyring import head_of, is_sealed
 from tallystick.node.storage.temporary_copy import readable_copy
-from tallystick.server.auth.identity_providers import IssuerEntry, load_issuers
+from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import load_jwks
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 
 
 @dataclass(slots=True)
@@ -145,7 +145,7 @@ async def _unreachable_issuers(settings: NodeConfig) -> list[str]:
     except (OSError, ValueError):
         return []  # reported by the file checks
 
-    async def ask(entry: IssuerEntry) -> str:
+    async def ask(entry: IdentityProviderConfig) -> str:
         try:
             load_jwks(await entry.client().keys())
         except (OperationalError, ValueError) as error:
@@ -158,7 +158,7 @@ async def _unreachable_issuers(settings: NodeConfig) -> list[str]:
 def _credentials(settings: NodeConfig) -> None:
     audience = str(chain_of(genesis_hash(genesis_of(settings))))
     registry = CollectorRegistry()
-    Credentials(
+    CredentialStore(
         settings.jwks,
         settings.principals,
         audience,

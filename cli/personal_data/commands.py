@@ -52,10 +52,10 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
     """Show all data stored about a person, and when it may be erased."""
     from tallystick.cli.personal_data.report import document_of, lines_of
     from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import known_about
+    from tallystick.services.books.erasure import subject_data
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
-        known = await known_about(books, KINDS, await _find_person(books, person))
+        known = await subject_data(books, KINDS, await _find_person(books, person))
         today = datetime.now(UTC).date()
         document = document_of(known, settings.keep_years, today)
         print_result(as_json, document, *lines_of(known, settings.keep_years, today))
@@ -75,11 +75,11 @@ def export(
     """
     from tallystick.cli.personal_data.report import document_of, payment_document
     from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import known_about, payments_of
+    from tallystick.services.books.erasure import payments_of, subject_data
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        known = await known_about(books, KINDS, await _find_person(books, person))
+        known = await subject_data(books, KINDS, await _find_person(books, person))
         document = document_of(known, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
             lines = await payments_of(books, bytes.fromhex(account["account"]))
@@ -173,13 +173,13 @@ def separate(
     """
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books import person_separation
-    from tallystick.services.personal_data.identifiers import NAME, marks_typed
+    from tallystick.services.personal_data.identifiers import NAME, marks_for_query
 
     async def work(books: "Books", _: "BooksConfig") -> None:
         people = {await _find_person(books, each) for each in identifiers}
         ids, marks = books.keys.same(min(people))
         unique = {mark for mark in marks if not mark.startswith(NAME)}
-        leaving = [unique.intersection(marks_typed(each)) for each in identifiers]
+        leaving = [unique.intersection(marks_for_query(each)) for each in identifiers]
         if not all(leaving):
             raise CommandError(
                 "BAD_FIELD",
@@ -245,7 +245,7 @@ async def _erase(
     from tallystick.services.personal_data.erasure_certificate import Erased, signed
 
     check_writable(file, replace=False)
-    known = await erasure.known_about(books, KINDS, person)
+    known = await erasure.subject_data(books, KINDS, person)
     now = datetime.now(UTC)
     if why_not := known.obstacles(settings.keep_years, now.date()):
         raise CommandError(

@@ -5,7 +5,7 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from tallystick.network.proofs.payment_details import uetr_of
-from tallystick.services.books.erasure import Known
+from tallystick.services.books.erasure import SubjectData
 from tallystick.services.books.queries.rejection_advice import money
 from tallystick.services.books.view_models import Line
 from tallystick.services.personal_data.retention import kept_until
@@ -24,7 +24,7 @@ NOT_ERASABLE: Final = (
 SHOWN_MAX: Final = 20
 
 
-def document_of(known: Known, keep_years: int, today: date) -> dict[str, Any]:
+def document_of(known: SubjectData, keep_years: int, today: date) -> dict[str, Any]:
     """Return all data about a person as a JSON document, for programs and for export to the
     person.
     """
@@ -54,7 +54,7 @@ def document_of(known: Known, keep_years: int, today: date) -> dict[str, Any]:
     }
 
 
-def lines_of(known: Known, keep_years: int, today: date) -> list[str]:
+def lines_of(known: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
     lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in known.somebody.marks)]
     for each in known.accounts:

@@ -12,7 +12,7 @@ from tallystick.network.proofs.governance_records import Limit
 from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.queries.active_limits import limits_of_any_format
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references as references
 
 
@@ -23,7 +23,7 @@ class BooksHistory(ReplayHistory):
 
     first = 1
 
-    def __init__(self, look: Look) -> None:
+    def __init__(self, look: ReadSnapshot) -> None:
         self._look, self.genesis, self.height = look, look.genesis, look.as_of.height
 
     def limits(self) -> tuple[Limit, ...]:

@@ -89,9 +89,9 @@ def _limits(file: Path, history: Any) -> Any:
     """Return the limits in a change file. Other entries are ignored, because they do not refuse
     payments by themselves.
     """
-    from tallystick.wallet.core.change_description import Present
+    from tallystick.wallet.core.change_description import GovernanceState
     from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries
-    from tallystick.wallet.core.change_plan import Reading
+    from tallystick.wallet.core.change_plan import ChangePlanner
     from tallystick.wallet.core.tx_builder import Terms
 
     with file.open("rb") as opened:
@@ -101,7 +101,11 @@ def _limits(file: Path, history: Any) -> Any:
         raise OperationalError(f"{file} contains no [[limit]] to test")
     now = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in now])
-    return Reading(history.genesis, terms, limits).parts(Present(history.height, now)).limits
+    return (
+        ChangePlanner(history.genesis, terms, limits)
+        .parts(GovernanceState(history.height, now))
+        .limits
+    )
 
 
 def _in_books(config: Path, work: Callable[[Any], T]) -> T:
@@ -122,7 +126,7 @@ def _in_books(config: Path, work: Callable[[Any], T]) -> T:
         try:
             genesis = NetworkFile.load(settings.network).genesis
             books = Books(database, genesis, vault=open_vault(settings, config))
-            return await books.ask_older(lambda look: work(BooksHistory(look)))
+            return await books.ask_any_format(lambda look: work(BooksHistory(look)))
         finally:
             await database.close()
 

@@ -18,7 +18,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import genesis_of
 from tallystick.server.auth.identity_providers import load_issuers
-from tallystick.server.http.credential_store import KEPT
+from tallystick.server.http.credential_store import KEY_CACHE_FOLDER
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.iso.config import IsoConfig
@@ -298,7 +298,7 @@ def _written_by_books(settings: BooksConfig, config: Path) -> tuple[Path, ...]:
     """Return the directories that the books service writes: its SQLite directories and its cache of
     identity provider keys, which is used during provider outages.
     """
-    keys = () if settings.issuers is None else (config.parent / KEPT,)
+    keys = () if settings.issuers is None else (config.parent / KEY_CACHE_FOLDER,)
     own = _folder_of(settings.database, config), _folder_of(keys_url(settings), config)
     folders = tuple(dict.fromkeys(folder for some in own for folder in some))
     return folders + tuple(each for each in keys if each.parent not in folders)

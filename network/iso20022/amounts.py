@@ -33,19 +33,19 @@ def amount_of(text: str, currency: str, kind: Format) -> Amount | str:
     return Amount(currency, minor)
 
 
-def written(amount: Amount) -> str:
+def canonical_amount(amount: Amount) -> str:
     """Format an amount canonically, with all of its currency's decimal places."""
     decimals = decimals_of(amount.currency)
     digits = str(amount.minor).rjust(decimals + 1, "0")
     return f"{digits[:-decimals]}.{digits[-decimals:]}" if decimals else digits
 
 
-def to_add(amount: Amount) -> int:
+def control_sum_units(amount: Amount) -> int:
     """Scale an amount to five decimal places, so that control sums can add different currencies."""
     return amount.minor * _SCALES[decimals_of(amount.currency)]
 
 
-def sum_of(text: str) -> int | None:
+def parse_control_sum(text: str) -> int | None:
     """Parse a control sum, scaled to five decimal places, or return None if it has more."""
     whole, _, fraction = plain_number(text).partition(".")
     if len(fraction) > DECIMALS_MOST:

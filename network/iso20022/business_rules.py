@@ -25,14 +25,14 @@ ADDRESS_LINES_MAX: Final = 2
 _PACS_009_VARIANTS: Final = ("", "CORE", "COV")
 """Suffixes that T2 appends to the name of a pacs.009 in the header's `MsgDefIdr`."""
 
-Broken = tuple[str, str | None, str]
+RuleViolation = tuple[str, str | None, str]
 """A rule violation: the path relative to the element, the value, and the error text."""
 
-Rule = Callable[[Element, Element], Iterator[Broken]]
+Rule = Callable[[Element, Element], Iterator[RuleViolation]]
 """A function that checks an element, given the message that contains it."""
 
 
-def _address(address: Element, _: Element) -> Iterator[Broken]:
+def _address(address: Element, _: Element) -> Iterator[RuleViolation]:
     """Check a postal address, except in pain.001.001.03, whose software predates the address
     rules.
     """
@@ -41,7 +41,9 @@ def _address(address: Element, _: Element) -> Iterator[Broken]:
         yield from address_faults(address.words("TwnNm"), address.words("Ctry"), lines)
 
 
-def address_faults(town: str | None, country: str | None, lines: Sequence[str]) -> Iterator[Broken]:
+def address_faults(
+    town: str | None, country: str | None, lines: Sequence[str]
+) -> Iterator[RuleViolation]:
     """Check that an address is structured or hybrid.
 
     Town and country must be in their own fields. At most two address lines are allowed, and they
@@ -74,7 +76,7 @@ def address_faults(town: str | None, country: str | None, lines: Sequence[str]) 
             )
 
 
-def _missing(element: Element, message: Element, *tags: str) -> Iterator[Broken]:
+def _missing(element: Element, message: Element, *tags: str) -> Iterator[RuleViolation]:
     """Yield an error for each of `tags` that is in neither the payment nor the group header."""
     for tag in tags:
         if element.find(tag) is None and message.below_header(tag) is None:
@@ -84,7 +86,7 @@ def _missing(element: Element, message: Element, *tags: str) -> Iterator[Broken]
 def _payment(amount: str, uetr: str) -> Rule:
     """Return the rule that checks an interbank payment's UETR, date, agents and amount."""
 
-    def rule(payment: Element, message: Element) -> Iterator[Broken]:
+    def rule(payment: Element, message: Element) -> Iterator[RuleViolation]:
         if payment.find(uetr) is None:
             yield uetr, None, "is missing: it is required to identify the payment between banks"
         yield from _missing(payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt")
@@ -93,20 +95,20 @@ def _payment(amount: str, uetr: str) -> Rule:
     return rule
 
 
-def _positive(payment: Element, path: str) -> Iterator[Broken]:
+def _positive(payment: Element, path: str) -> Iterator[RuleViolation]:
     found = payment.find(path)
     if found is not None and found.amount is not None and not found.amount.minor:
         yield path, found.text, "must be greater than zero"
 
 
-def _order(order: Element, _: Element) -> Iterator[Broken]:
+def _order(order: Element, _: Element) -> Iterator[RuleViolation]:
     yield from _positive(order, "Amt/InstdAmt")
     yield from _positive(order, "Amt/EqvtAmt/Amt")
     if order.find("ChqInstr") is not None:
         yield "ChqInstr", None, "requests a cheque, but only credit transfers are supported"
 
 
-def _totals(element: Element, prefix: str) -> Iterator[Broken]:
+def _totals(element: Element, prefix: str) -> Iterator[RuleViolation]:
     """Check the stated `NbOfTxs` and `CtrlSum` against the actual payments."""
     count, total = element.find(f"{prefix}NbOfTxs"), element.find(f"{prefix}CtrlSum")
     if count is not None and count.text != str(element.payments):
@@ -118,25 +120,25 @@ def _totals(element: Element, prefix: str) -> Iterator[Broken]:
     if (
         total is not None
         and element.total is not None
-        and amounts.sum_of(total.text) != element.total
+        and amounts.parse_control_sum(total.text) != element.total
     ):
         yield f"{prefix}CtrlSum", total.text, "does not match the sum of the payment amounts"
 
 
-def _batch(batch: Element, _: Element) -> Iterator[Broken]:
+def _batch(batch: Element, _: Element) -> Iterator[RuleViolation]:
     yield from _totals(batch, "")
     if batch.words("PmtMtd") == "CHK":
         yield "PmtMtd", "CHK", "requests cheques, but only credit transfers are supported"
 
 
-def _initiation(message: Element, _: Element) -> Iterator[Broken]:
+def _initiation(message: Element, _: Element) -> Iterator[RuleViolation]:
     yield from _totals(message, "GrpHdr/")
 
 
 def _one_payment(total: str) -> Rule:
     """Return the rule that an interbank message has exactly one payment and matching totals."""
 
-    def rule(message: Element, _: Element) -> Iterator[Broken]:
+    def rule(message: Element, _: Element) -> Iterator[RuleViolation]:
         yield from _totals(message, "GrpHdr/")
         if message.payments != 1:
             yield (
@@ -147,7 +149,7 @@ def _one_payment(total: str) -> Rule:
         stated = message.find(f"GrpHdr/{total}")
         if stated is None or stated.amount is None or message.total is None:
             return
-        if amounts.to_add(stated.amount) != message.total:
+        if amounts.control_sum_units(stated.amount) != message.total:
             yield f"GrpHdr/{total}", stated.text, "does not match the sum of the payment amounts"
 
     return rule
@@ -158,7 +160,7 @@ def _about_payments(tag: str) -> Rule:
     element.
     """
 
-    def rule(message: Element, _: Element) -> Iterator[Broken]:
+    def rule(message: Element, _: Element) -> Iterator[RuleViolation]:
         if message.find(tag) is None:
             yield (
                 tag,
@@ -169,18 +171,18 @@ def _about_payments(tag: str) -> Rule:
     return rule
 
 
-def _named(payment: Element, _: Element) -> Iterator[Broken]:
+def _named(payment: Element, _: Element) -> Iterator[RuleViolation]:
     if payment.find("OrgnlUETR") is None:
         yield "OrgnlUETR", None, "is missing: it is required to identify the payment between banks"
 
 
-def _named_status(payment: Element, message: Element) -> Iterator[Broken]:
+def _named_status(payment: Element, message: Element) -> Iterator[RuleViolation]:
     """Require a UETR in a payment status, unless it is for a customer's order, which needs none."""
     if not (payment.words("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
         yield from _named(payment, message)
 
 
-def _status_report(message: Element, _: Element) -> Iterator[Broken]:
+def _status_report(message: Element, _: Element) -> Iterator[RuleViolation]:
     if message.find("TxInfAndSts") is None and message.find("OrgnlGrpInfAndSts/GrpSts") is None:
         yield (
             "TxInfAndSts",
@@ -189,7 +191,7 @@ def _status_report(message: Element, _: Element) -> Iterator[Broken]:
         )
 
 
-def _recall(message: Element, _: Element) -> Iterator[Broken]:
+def _recall(message: Element, _: Element) -> Iterator[RuleViolation]:
     message.payments = sum(1 for each in message.all("Undrlyg") for _ in each.all("TxInf"))
     message.total = None
     yield from _totals(message, "CtrlData/")
@@ -237,7 +239,9 @@ SUMS: Final = {
 """The groups whose payments are counted and summed, and the child tag that contains them."""
 
 
-def disagreements(header: Header, definition: str, content: Content | None) -> Iterator[Broken]:
+def header_mismatches(
+    header: Header, definition: str, content: Content | None
+) -> Iterator[RuleViolation]:
     """Yield the contradictions between a header and its document, with paths relative to the
     header.
     """

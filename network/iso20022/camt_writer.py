@@ -73,7 +73,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class OriginalQuery:
     """Identifies the message that requested a report."""
 
     message_id: str
@@ -101,7 +101,7 @@ class Report:
     """The sequence number, which increases by one each day."""
     page: int = 1
     is_last: bool = True
-    asked: Asked | None = None
+    asked: OriginalQuery | None = None
 
 
 def report_file(servicer: Agent, report: Report, header: str = "") -> bytes:
@@ -215,7 +215,12 @@ def _entry(money: Money, entry: Entry) -> str:
         ),
         branch(
             "NtryDtls",
-            branch("TxDtls", _references(details, reference), amount, _told(details, entry.booked)),
+            branch(
+                "TxDtls",
+                _references(details, reference),
+                amount,
+                _transaction_details(details, entry.booked),
+            ),
         ),
     )
 
@@ -234,7 +239,7 @@ def _references(details: Details, own: str) -> str:
     )
 
 
-def _told(details: Details, booked: datetime) -> str:
+def _transaction_details(details: Details, booked: datetime) -> str:
     """Return an entry's parties, agents, purpose, remittance information and return reason."""
     returned = details.returned
     return "".join(

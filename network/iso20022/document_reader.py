@@ -11,7 +11,7 @@ from tallystick.network.iso20022.business_rules import PAYMENTS, RULES, SUMS
 from tallystick.network.iso20022.canonical_form import Writer
 from tallystick.network.iso20022.errors import Fault, shortened
 from tallystick.network.iso20022.field_formats import CARD_RULE, Format
-from tallystick.network.iso20022.pain001_splitter import CUT, Orders
+from tallystick.network.iso20022.pain001_splitter import CUT, OrderSplitter
 from tallystick.network.iso20022.structure_notation import FREE, Group, Part
 from tallystick.network.iso20022.xml_element import Element
 
@@ -19,11 +19,11 @@ _INSTANCE: Final = "http://www.w3.org/2001/XMLSchema-instance "
 _HINTS: Final = {f"{_INSTANCE}schemaLocation", f"{_INSTANCE}noNamespaceSchemaLocation"}
 """Attributes that give a schema's location. They are not part of the message's content."""
 
-_TOLD: Final = "OriginalPayment"
+_ORIGINAL_PAYMENT: Final = "OriginalPayment"
 """The group that quotes an earlier payment, whose addresses were valid when it was made."""
 
 
-class Reading:
+class DocumentReader:
     """The streaming validator for one AppHdr or Document, with the errors found so far."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Reading:
         self.root = Element(root, content, line, namespace=namespace)
         self.writer = Writer()
         self.writer.start(root, namespace)
-        self.orders = Orders(self.writer) if in_orders else None
+        self.orders = OrderSplitter(self.writer) if in_orders else None
         self._namespace = namespace
         self._prefix = f"{namespace} "
         self._stack = [self.root]
@@ -225,7 +225,7 @@ class Reading:
                 fault = found
             else:
                 element.amount = found
-                element.text = amounts.written(found)
+                element.text = amounts.canonical_amount(found)
         if fault is not None:
             self.tell(self._path(), text, fault, element.line)
         elif kind.plain is not None:
@@ -238,11 +238,18 @@ class Reading:
             amount = next(
                 (found.amount for path in PAYMENTS[name] if (found := element.find(path))), None
             )
-            element.payments, element.total = 1, None if amount is None else amounts.to_add(amount)
+            element.payments, element.total = (
+                1,
+                None if amount is None else amounts.control_sum_units(amount),
+            )
         elif name in SUMS:
             element.sum_up(list(element.all(SUMS[name])))
         message = self._stack[1] if len(self._stack) > 1 else element
-        if name in RULES and self._misfits == element.misfits_before and not self._is_told(name):
+        if (
+            name in RULES
+            and self._misfits == element.misfits_before
+            and not self._is_original_address(name)
+        ):
             for path, value, rule in RULES[name](element, message):
                 found = element.find(path)
                 self.tell(
@@ -254,10 +261,11 @@ class Reading:
             element.children = []
             self.writer.settle()
 
-    def _is_told(self, name: str) -> bool:
+    def _is_original_address(self, name: str) -> bool:
         """Return whether the group is an address inside a quoted original payment."""
         return name == "Address" and any(
-            isinstance(each.content, Group) and each.content.name == _TOLD for each in self._stack
+            isinstance(each.content, Group) and each.content.name == _ORIGINAL_PAYMENT
+            for each in self._stack
         )
 
 

@@ -65,7 +65,7 @@ class Decoder:
     def decode(self, piece: bytes, last: bool = False) -> str:
         """Decode the next chunk of the file. Set `last` for the final one."""
         if self._as_utf8 is not None:
-            self._doubt(piece, last)
+            self._check_not_utf8(piece, last)
         try:
             text = self._decoder.decode(piece, last)
         except UnicodeDecodeError as error:
@@ -89,7 +89,7 @@ class Decoder:
         self._line += text.count("\n")
         return text
 
-    def _doubt(self, piece: bytes, last: bool) -> None:
+    def _check_not_utf8(self, piece: bytes, last: bool) -> None:
         """Reject a file that declares a single-byte encoding but is entirely valid, non-ASCII
         UTF-8.
         """
@@ -107,7 +107,7 @@ class Decoder:
             )
 
 
-def same_letters(name: str, declared: str | None) -> bool:
+def is_compatible_encoding(name: str, declared: str | None) -> bool:
     """Return whether a document's declared encoding is compatible with the file's encoding
     `name`.
     """

@@ -6,7 +6,7 @@ the published schemas can also validate against those (`xsd_validation`).
 
 from typing import Final
 
-from tallystick.network.iso20022.structure_notation import Group, groups_of
+from tallystick.network.iso20022.structure_notation import Group, compile_groups
 
 _PEOPLE: Final = """
 Agent = FinInstnId:Institution BrnchId?:Branch
@@ -227,19 +227,19 @@ Cheque = ChqTp?:/CCHQ/CCCH/BCHQ/DRFT/ELDR ChqNb?:35 ChqFr?:NamedAddress DlvryMtd
 """The groups in which pain.001.001.03, which most SEPA software writes, differs from version 09."""
 
 _2019: Final = _PEOPLE, _PAYING, _REMITTANCE, _TRANSFERS, _ABOUT_TRANSFERS
-_GROUPS: Final = groups_of(*_2019, _HEADERS, _RESOLUTION)
+_GROUPS: Final = compile_groups(*_2019, _HEADERS, _RESOLUTION)
 
 DOCUMENTS: Final[dict[str, Group]] = {
     "pacs.002.001.10": _GROUPS["Pacs002"],
     "pacs.004.001.09": _GROUPS["Pacs004"],
-    "pacs.004.001.10": groups_of(*_2019, _PACS_004_10)["Pacs004"],
+    "pacs.004.001.10": compile_groups(*_2019, _PACS_004_10)["Pacs004"],
     "pacs.008.001.08": _GROUPS["Pacs008"],
     "pacs.009.001.08": _GROUPS["Pacs009"],
     "pacs.028.001.03": _GROUPS["Pacs028"],
     "camt.029.001.09": _GROUPS["Camt029"],
     "camt.056.001.08": _GROUPS["Camt056"],
     "camt.060.001.05": _GROUPS["Camt060"],
-    "pain.001.001.03": groups_of(*_2019, _PAIN_001_03)["Pain001"],
+    "pain.001.001.03": compile_groups(*_2019, _PAIN_001_03)["Pain001"],
     "pain.001.001.09": _GROUPS["Pain001"],
 }
 """The content of a Document, by message name."""

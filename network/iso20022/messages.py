@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from tallystick.network.iso20022 import bounds, business_rules, message_definitions, value_builder
 from tallystick.network.iso20022 import canonical_form as canonical
-from tallystick.network.iso20022.document_reader import Reading
+from tallystick.network.iso20022.document_reader import DocumentReader
 from tallystick.network.iso20022.errors import Fault, Unreadable
 from tallystick.network.iso20022.structure_notation import FREE, Group
 from tallystick.network.iso20022.values import Content, Header
-from tallystick.network.iso20022.xml_parser import parse, parsed
+from tallystick.network.iso20022.xml_parser import parse, parse_incrementally
 
 if TYPE_CHECKING:
-    from tallystick.network.iso20022.xsd_validation import Judge, Schemas
+    from tallystick.network.iso20022.xsd_validation import Schemas, SchemaValidator
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 
@@ -79,28 +79,28 @@ def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> 
     last byte.
     """
     found = _Finder(schemas, in_orders=True)
-    for _ in parsed(pieces, found):
+    for _ in parse_incrementally(pieces, found):
         yield from found.take()
     yield from found.all()
 
 
 class _Finder:
-    """XML listener that finds headers and documents, and passes their content to a `Reading`."""
+    """XML listener that finds headers and documents, and passes their content to a `DocumentReader`."""
 
     def __init__(self, schemas: "Schemas | None", in_orders: bool = False) -> None:
         self._schemas = schemas
         self._in_orders = in_orders
         self._count = 0
-        self._judge: Judge | None = None
+        self._judge: SchemaValidator | None = None
         self._messages: list[Message] = []
         self._around: list[tuple[str, int, int]] = []
         """The open wrapper elements: name, line, and the number of messages and headers before
         each.
         """
         self._seen = 0
-        self._reading: Reading | None = None
+        self._reading: DocumentReader | None = None
         self._name = ""
-        self._header: Reading | None = None
+        self._header: DocumentReader | None = None
         self._header_name = ""
         self._texts: list[str] = []
 
@@ -123,11 +123,11 @@ class _Finder:
         self._name = namespace.removeprefix(NAMESPACE)
         known = message_definitions.HEADERS if tag == "AppHdr" else message_definitions.DOCUMENTS
         if tag == "AppHdr":
-            self._lonely()
+            self._report_orphan_header()
         in_orders = self._in_orders and self._name.startswith("pain.001.")
-        self._reading = Reading(tag, namespace, known.get(self._name, FREE), line, in_orders)
+        self._reading = DocumentReader(tag, namespace, known.get(self._name, FREE), line, in_orders)
         if self._name not in known:
-            self._reading.tell(tag, self._name, _not_taken(self._name, known), line)
+            self._reading.tell(tag, self._name, _unsupported_text(self._name, known), line)
         elif self._schemas is not None and (judge := self._schemas.judge(namespace)):
             judge.start(name, attributes, line)
             self._judge = judge
@@ -175,7 +175,7 @@ class _Finder:
         found, self._messages = self._messages, []
         return found
 
-    def _take_orders(self, reading: Reading) -> None:
+    def _take_orders(self, reading: DocumentReader) -> None:
         """Add each completed pain.001 order as a separate message."""
         cut = reading.orders.take() if reading.orders is not None else []
         head = self._header
@@ -193,7 +193,7 @@ class _Finder:
         """Return all messages that `take` has not returned yet. Call this at the end of the
         file.
         """
-        self._lonely()
+        self._report_orphan_header()
         if not self._count:
             raise Unreadable(
                 "The file contains no ISO 20022 message: expected a Document element in a "
@@ -201,7 +201,7 @@ class _Finder:
             )
         return tuple(self._messages)
 
-    def _lonely(self) -> None:
+    def _report_orphan_header(self) -> None:
         """Report a pending header that was not followed by a document."""
         if self._header is not None:
             header, self._header = self._header, None
@@ -231,7 +231,7 @@ class _Finder:
             self._add(Message(tag, line, None, None, b"", (Fault(tag, None, rule, line),)))
 
 
-def _message(name: str, reading: Reading, head: Reading | None) -> Message:
+def _message(name: str, reading: DocumentReader, head: DocumentReader | None) -> Message:
     """Build a `Message` from a document and its header, checking that the two are consistent."""
     header = None
     content: Content | None = None
@@ -241,7 +241,7 @@ def _message(name: str, reading: Reading, head: Reading | None) -> Message:
             content = value_builder.MESSAGES[body.content.name](body, body)
     if head is not None and not head.faults:
         header = value_builder.header(head.root)
-        for path, value, rule in business_rules.disagreements(header, name, content):
+        for path, value, rule in business_rules.header_mismatches(header, name, content):
             at = head.root.find(path)
             head.tell(f"AppHdr/{path}", value, rule, at.line if at else head.line)
     parts = [each for each in (head, reading) if each is not None]
@@ -255,14 +255,14 @@ def _message(name: str, reading: Reading, head: Reading | None) -> Message:
     return replace(found, hash_of_parts=reading.writer.hash_of_taken())
 
 
-def _reference(reading: Reading, head: Reading | None) -> str | None:
+def _reference(reading: DocumentReader, head: DocumentReader | None) -> str | None:
     """Return a message's id from its header, or else from the document."""
     told = None if head is None else head.root.words("BizMsgIdr")
     body = reading.root.children[:1]
     return told or (body[0].words("GrpHdr/MsgId", "Assgnmt/Id") if body else None) or None
 
 
-def _refused(name: str, line: int, *parts: Reading) -> Message:
+def _refused(name: str, line: int, *parts: DocumentReader) -> Message:
     faults = sorted(
         (fault for each in parts for fault in each.faults), key=lambda fault: fault.line
     )
@@ -270,7 +270,7 @@ def _refused(name: str, line: int, *parts: Reading) -> Message:
     return Message(name, line, None, None, b"", tuple(faults[: bounds.FAULTS_MAX]), more)
 
 
-def _not_taken(name: str, known: dict[str, Group]) -> str:
+def _unsupported_text(name: str, known: dict[str, Group]) -> str:
     """Return the error text for an unsupported message, listing the supported alternatives."""
     family = name[:8]
     same = [each for each in known if each.startswith(family)]

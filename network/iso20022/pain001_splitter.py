@@ -21,7 +21,7 @@ CUT: Final = ("Batch", "Order")
 
 
 @dataclass(frozen=True, slots=True)
-class CutOrder:
+class SplitOrder:
     """One order of a pain.001, as a self-contained message."""
 
     number: int
@@ -31,7 +31,7 @@ class CutOrder:
     canonical: bytes
 
 
-class Orders:
+class OrderSplitter:
     """Collects the orders of a pain.001 as it is read. `take` returns those completed so far."""
 
     def __init__(self, writer: Writer) -> None:
@@ -39,7 +39,7 @@ class Orders:
         self._message_head = self._batch_head = b""
         self._initiation: values.Initiation | None = None
         self._batch: values.Batch | None = None
-        self._found: list[CutOrder] = []
+        self._found: list[SplitOrder] = []
         self._count = 0
 
     def begins(self, group: str) -> None:
@@ -66,9 +66,9 @@ class Orders:
             self._batch = value_builder.batch(batch)
         content = replace(self._initiation, batches=(replace(self._batch, orders=(order.value,)),))
         canonical = self._message_head + self._batch_head + written + _END
-        self._found.append(CutOrder(self._count, order.line, content, canonical))
+        self._found.append(SplitOrder(self._count, order.line, content, canonical))
 
-    def take(self) -> list[CutOrder]:
+    def take(self) -> list[SplitOrder]:
         found, self._found = self._found, []
         return found
 

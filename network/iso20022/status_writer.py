@@ -282,7 +282,7 @@ def recall_resolution(
     return file(answer_header(by, about.header, name, now, number), document(name, content))
 
 
-def not_readable(
+def rejection_file(
     by: Writer,
     reference: str,
     reason: str,
@@ -315,7 +315,7 @@ def not_readable(
     return file(answer_header(by, header, name, now, number), document(name, content))
 
 
-def passed_on(
+def forwarded_file(
     by: Writer, canonical: bytes, header: Header | None, now: datetime, number: str
 ) -> bytes:
     """Return the file that delivers the payer's document, unchanged, to the payee's bank's payment

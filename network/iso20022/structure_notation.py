@@ -51,7 +51,7 @@ _PART: Final = re.compile(r"(\w+)(\?|\*\d*|\+)?:(\S+)")
 _TIMES: Final = {"": (1, 1), "?": (0, 1), "*": (0, UNBOUNDED), "+": (1, UNBOUNDED)}
 
 
-def groups_of(*texts: str) -> dict[str, Group]:
+def compile_groups(*texts: str) -> dict[str, Group]:
     """Compile group definitions, which may refer to each other. Later ones override earlier
     ones.
     """

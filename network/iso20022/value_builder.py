@@ -15,13 +15,13 @@ from tallystick.network.wire.errors import invariant, present
 _T = TypeVar("_T")
 
 
-def _there(found: _T | None) -> _T:
+def _required(found: _T | None) -> _T:
     """Return a value whose presence validation has already guaranteed."""
     return present(found, "a validated message lacks a required element")
 
 
 def _text(element: Element, *paths: str) -> str:
-    return _there(element.words(*paths))
+    return _required(element.words(*paths))
 
 
 def _amount(element: Element, path: str) -> Amount | None:
@@ -35,7 +35,7 @@ def _day(element: Element | None, path: str) -> date | None:
 
 
 def _day_there(payment: Element, message: Element, tag: str) -> date:
-    return _there(_day(payment, tag) or _day(message.children[0], tag))
+    return _required(_day(payment, tag) or _day(message.children[0], tag))
 
 
 def agent(element: Element | None) -> values.Agent | None:
@@ -76,13 +76,13 @@ def party(element: Element | None) -> values.Party | None:
 def _birth(element: Element | None) -> values.Birth | None:
     if element is None:
         return None
-    day = _there(_day(element, "BirthDt"))
+    day = _required(_day(element, "BirthDt"))
     return values.Birth(day, _text(element, "CityOfBirth"), _text(element, "CtryOfBirth"))
 
 
 def _either(element: Element | None) -> values.Agent | values.Party:
-    found = _there(element)
-    return party(found.find("Pty")) or _there(agent(found.find("Agt")))
+    found = _required(element)
+    return party(found.find("Pty")) or _required(agent(found.find("Agt")))
 
 
 def _account(element: Element | None) -> values.Account | None:
@@ -194,17 +194,17 @@ def _customer_payment(payment: Element, message: Element) -> values.CustomerTran
         created=_text(message, "GrpHdr/CreDtTm"),
         settlement_method=_text(message, "GrpHdr/SttlmInf/SttlmMtd"),
         ids=_ids(payment),
-        amount=_there(_amount(payment, "IntrBkSttlmAmt")),
+        amount=_required(_amount(payment, "IntrBkSttlmAmt")),
         settlement_date=_day_there(payment, message, "IntrBkSttlmDt"),
         priority=payment.words("SttlmPrty"),
         charge_bearer=_text(payment, "ChrgBr"),
-        instructing=_there(_agent_of(payment, message, "InstgAgt")),
-        instructed=_there(_agent_of(payment, message, "InstdAgt")),
-        debtor=_there(party(payment.find("Dbtr"))),
+        instructing=_required(_agent_of(payment, message, "InstgAgt")),
+        instructed=_required(_agent_of(payment, message, "InstdAgt")),
+        debtor=_required(party(payment.find("Dbtr"))),
         debtor_account=_account(payment.find("DbtrAcct")),
-        debtor_agent=_there(agent(payment.find("DbtrAgt"))),
-        creditor_agent=_there(agent(payment.find("CdtrAgt"))),
-        creditor=_there(party(payment.find("Cdtr"))),
+        debtor_agent=_required(agent(payment.find("DbtrAgt"))),
+        creditor_agent=_required(agent(payment.find("CdtrAgt"))),
+        creditor=_required(party(payment.find("Cdtr"))),
         creditor_account=_account(payment.find("CdtrAcct")),
         purpose=_code(payment, "Purp"),
         remittance=_remittance(payment.find("RmtInf")),
@@ -219,16 +219,16 @@ def _bank_payment(payment: Element, message: Element) -> values.BankTransfer:
         created=_text(message, "GrpHdr/CreDtTm"),
         settlement_method=_text(message, "GrpHdr/SttlmInf/SttlmMtd"),
         ids=_ids(payment),
-        amount=_there(_amount(payment, "IntrBkSttlmAmt")),
+        amount=_required(_amount(payment, "IntrBkSttlmAmt")),
         settlement_date=_day_there(payment, message, "IntrBkSttlmDt"),
         priority=payment.words("SttlmPrty"),
-        instructing=_there(_agent_of(payment, message, "InstgAgt")),
-        instructed=_there(_agent_of(payment, message, "InstdAgt")),
-        debtor=_there(agent(payment.find("Dbtr"))),
+        instructing=_required(_agent_of(payment, message, "InstgAgt")),
+        instructed=_required(_agent_of(payment, message, "InstdAgt")),
+        debtor=_required(agent(payment.find("Dbtr"))),
         debtor_account=_account(payment.find("DbtrAcct")),
         debtor_agent=agent(payment.find("DbtrAgt")),
         creditor_agent=agent(payment.find("CdtrAgt")),
-        creditor=_there(agent(payment.find("Cdtr"))),
+        creditor=_required(agent(payment.find("Cdtr"))),
         creditor_account=_account(payment.find("CdtrAcct")),
         purpose=_code(payment, "Purp"),
         remittance=_remittance(payment.find("RmtInf")),
@@ -239,11 +239,11 @@ def _bank_payment(payment: Element, message: Element) -> values.BankTransfer:
 
 def _underlying(element: Element) -> values.Underlying:
     return values.Underlying(
-        _there(party(element.find("Dbtr"))),
+        _required(party(element.find("Dbtr"))),
         _account(element.find("DbtrAcct")),
-        _there(agent(element.find("DbtrAgt"))),
-        _there(agent(element.find("CdtrAgt"))),
-        _there(party(element.find("Cdtr"))),
+        _required(agent(element.find("DbtrAgt"))),
+        _required(agent(element.find("CdtrAgt"))),
+        _required(party(element.find("Cdtr"))),
         _account(element.find("CdtrAcct")),
         _remittance(element.find("RmtInf")),
         _amount(element, "InstdAmt"),
@@ -258,10 +258,10 @@ def _returned_payment(payment: Element, message: Element) -> values.Return:
         settlement_method=_text(message, "GrpHdr/SttlmInf/SttlmMtd"),
         return_id=payment.words("RtrId"),
         original=_original(payment, message),
-        amount=_there(_amount(payment, "RtrdIntrBkSttlmAmt")),
+        amount=_required(_amount(payment, "RtrdIntrBkSttlmAmt")),
         settlement_date=_day_there(payment, message, "IntrBkSttlmDt"),
-        instructing=_there(_agent_of(payment, message, "InstgAgt")),
-        instructed=_there(_agent_of(payment, message, "InstdAgt")),
+        instructing=_required(_agent_of(payment, message, "InstgAgt")),
+        instructed=_required(_agent_of(payment, message, "InstdAgt")),
         reasons=_reasons(payment, "RtrRsnInf")
         or (() if group is None else _reasons(group, "RtrRsnInf")),
     )
@@ -299,7 +299,7 @@ def _asked_report(report: Element, _: Element) -> values.AskedReport:
 
 
 def _order(order: Element, _: Element) -> values.Order:
-    amount = _there(_amount(order, "Amt/InstdAmt") or _amount(order, "Amt/EqvtAmt/Amt"))
+    amount = _required(_amount(order, "Amt/InstdAmt") or _amount(order, "Amt/EqvtAmt/Amt"))
     return values.Order(
         _ids(order),
         amount,
@@ -329,9 +329,9 @@ def batch(batch: Element, _: Element | None = None) -> values.Batch:
     return values.Batch(
         _text(batch, "PmtInfId"),
         _text(batch, "ReqdExctnDt/Dt", "ReqdExctnDt/DtTm", "ReqdExctnDt"),
-        _there(party(batch.find("Dbtr"))),
-        _there(_account(batch.find("DbtrAcct"))),
-        _there(agent(batch.find("DbtrAgt"))),
+        _required(party(batch.find("Dbtr"))),
+        _required(_account(batch.find("DbtrAcct"))),
+        _required(agent(batch.find("DbtrAgt"))),
         _built(batch, "CdtTrfTxInf", values.Order),
     )
 
@@ -442,7 +442,7 @@ def initiation(message: Element, _: Element | None = None) -> values.Initiation:
     return values.Initiation(
         _text(message, "GrpHdr/MsgId"),
         _text(message, "GrpHdr/CreDtTm"),
-        _there(party(message.find("GrpHdr/InitgPty"))),
+        _required(party(message.find("GrpHdr/InitgPty"))),
         _built(message, "PmtInf", values.Batch),
     )
 

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from xml.parsers import expat
 
 from tallystick.network.iso20022 import bounds
-from tallystick.network.iso20022.encodings import HEAD_BYTES, Decoder, same_letters
+from tallystick.network.iso20022.encodings import HEAD_BYTES, Decoder, is_compatible_encoding
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.wire.errors import present
 
@@ -70,11 +70,11 @@ def parse(pieces: Iterable[bytes], listener: Listener) -> None:
         Unreadable: The file is malformed, unsafe, truncated or over a limit. All events received so
             far must then be discarded.
     """
-    for _ in parsed(pieces, listener):
+    for _ in parse_incrementally(pieces, listener):
         pass
 
 
-def parsed(pieces: Iterable[bytes], listener: Listener) -> Iterator[None]:
+def parse_incrementally(pieces: Iterable[bytes], listener: Listener) -> Iterator[None]:
     """Parse like `parse`, but yield after each chunk so that the caller can collect results."""
     document: _Document | None = None
     line, documents = 1, 0
@@ -203,7 +203,9 @@ class _Document:
         """Reject a later document whose encoding differs from the file's, as it would be
         misread.
         """
-        if self._encoding is not None and not same_letters(self._encoding, self._declared):
+        if self._encoding is not None and not is_compatible_encoding(
+            self._encoding, self._declared
+        ):
             raise Unreadable(
                 f"Line {self.line} starts a document in {self._declared or 'UTF-8'}, but the "
                 "file started in a different encoding: save each document in a separate file."

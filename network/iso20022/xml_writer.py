@@ -64,7 +64,7 @@ def day(tag: str, on: date | None) -> str:
 def amount(tag: str, money: Amount | None) -> str:
     if money is None:
         return ""
-    return f'<{tag} Ccy="{money.currency}">{amounts.written(money)}</{tag}>'
+    return f'<{tag} Ccy="{money.currency}">{amounts.canonical_amount(money)}</{tag}>'
 
 
 def code(tag: str, text: str | None) -> str:

@@ -48,13 +48,13 @@ class Schemas:
     def knows(self, namespace: str) -> bool:
         return namespace in self._schemas
 
-    def judge(self, namespace: str) -> "Judge | None":
+    def judge(self, namespace: str) -> "SchemaValidator | None":
         """Return a validator for one message in this namespace, or None if it has no schema."""
         schema = self._schemas.get(namespace)
-        return None if schema is None else Judge(schema)
+        return None if schema is None else SchemaValidator(schema)
 
 
-class Judge:
+class SchemaValidator:
     """Collects the elements of one AppHdr or Document and validates them against its schema."""
 
     def __init__(self, schema: Any) -> None:

@@ -18,10 +18,10 @@ from tallystick.node.api import (
     status_handlers,
     submission,
 )
-from tallystick.node.api.cpu_throttle import Turns
+from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
 from tallystick.node.api.description import ABOUT
-from tallystick.server.http.middleware import Front, Handler, make_frame
+from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
 from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
 
@@ -63,11 +63,11 @@ def make_app(
     """Create an application that serves exactly `routes`. Raises `InvariantError` if a route has no
     handler.
     """
-    front = Front(parts.gate, parts.quotas, parts.meters, parts.credentials)
-    app = make_frame(front, routes, handlers)
+    front = MiddlewareParts(parts.gate, parts.quotas, parts.meters, parts.credentials)
+    app = make_application(front, routes, handlers)
     app[PARTS] = parts
     app[backup.BACKING_UP] = asyncio.Lock()
-    app[TURNS] = Turns()
+    app[TURNS] = CpuThrottle()
     app[block_feed.WAITING] = set()
     app.on_shutdown.append(block_feed.end_waits)
     app[OPENAPI] = encode_document(openapi_document(routes, parts.version, ABOUT))

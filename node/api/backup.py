@@ -18,7 +18,7 @@ from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
 from tallystick.node.maintenance.backup_segments import framed
 from tallystick.server import bounds
-from tallystick.server.http.content_negotiation import wants_json_alone
+from tallystick.server.http.content_negotiation import accepts_only_json
 from tallystick.server.http.middleware import PRINCIPAL
 
 BACKING_UP: web.AppKey[asyncio.Lock] = web.AppKey("backing_up", asyncio.Lock)
@@ -32,7 +32,7 @@ async def backup(request: web.Request) -> web.StreamResponse:
     A client that accepts only JSON gets a summary of the current ledger state instead. HEAD does
     not start a backup.
     """
-    if wants_json_alone(request.headers):
+    if accepts_only_json(request.headers):
         now = request.app[PARTS].node.reader
         model = schemas.BackupResponse(
             height=now.height, link=now.link.hex(), state_root=now.state_root.hex()

@@ -14,7 +14,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, TURNS
 from tallystick.server import bounds
-from tallystick.server.http.content_negotiation import wants_json_alone
+from tallystick.server.http.content_negotiation import accepts_only_json
 
 NOTE_TYPE: Final = "text/plain"
 LINK_BYTES: Final = 32
@@ -80,7 +80,7 @@ async def links(request: web.Request) -> web.Response:
     first = height_of("from", wanted)
     async with request.app[TURNS].turn():
         found = request.app[PARTS].node.reader.links(first, bounds.LINKS_PER_ANSWER_MAX)
-    if wants_json_alone(request.headers):
+    if accepts_only_json(request.headers):
         each = [found[at : at + LINK_BYTES].hex() for at in range(0, len(found), LINK_BYTES)]
         text = schemas.LinksResponse(first=first, links=each).model_dump_json()
         return web.Response(text=text, content_type="application/json")

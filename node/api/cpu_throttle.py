@@ -25,7 +25,7 @@ event loop's time.
 """
 
 
-class Turns:
+class CpuThrottle:
     """A queue that runs one application's CPU-heavy tasks one at a time, with pauses between
     them.
     """

@@ -15,11 +15,18 @@ from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.transactions import Transaction
-from tallystick.node.api.cpu_throttle import Turns
+from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.metrics import Meters
-from tallystick.node.api.ports import AccountView, Arrivals, AuditView, Leading, Node, Submitter
-from tallystick.server.http.access_control import Gate
-from tallystick.server.http.credential_store import Credentials
+from tallystick.node.api.ports import (
+    AccountView,
+    Arrivals,
+    AuditView,
+    Node,
+    Submitter,
+    ValidatorOperations,
+)
+from tallystick.server.http.access_control import AccessControl
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.ratelimit.quotas import Quotas
 
 Present: TypeAlias = Callable[[], tuple[MemberSet, tuple[MemberEntry, ...]]]
@@ -78,7 +85,7 @@ class ApiParts:
     network: Network
     node: Node
     submitter: Submitter | None
-    gate: Gate
+    gate: AccessControl
     quotas: Quotas
     now_ms: Callable[[], int]
     registry: CollectorRegistry
@@ -89,7 +96,7 @@ class ApiParts:
     """Returns one message per host problem, such as a slow or full disk or wrong folder
     permissions. Clients should then use another node.
     """
-    leading: Leading | None = None
+    leading: ValidatorOperations | None = None
     """None on a non-voting node, which cannot confirm reads or lead."""
     ledger_rows: Callable[[], Iterator[list[tuple[bytes, bytes]]]] | None = None
     """Returns a snapshot of the certified ledger's durable rows for a backup. May be called from
@@ -98,7 +105,7 @@ class ApiParts:
     arrivals: Arrivals | None = None
     """None if this node does not support long polling for blocks."""
     audit: Callable[[], AuditView] | None = None
-    credentials: Credentials | None = None
+    credentials: CredentialStore | None = None
     """Credentials to reload while the node runs, if any."""
     ready_lag_ms: int = 10_000
     """Maximum age of the latest block for the node to count as caught up."""
@@ -106,4 +113,4 @@ class ApiParts:
 
 
 PARTS = web.AppKey("parts", ApiParts)
-TURNS = web.AppKey("turns", Turns)
+TURNS = web.AppKey("turns", CpuThrottle)

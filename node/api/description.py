@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tallystick.server.http.openapi import About
+from tallystick.server.http.openapi import ApiDescription
 
 _PATH_PATTERNS = {
     "account": "^(0x)?[0-9a-fA-F]{40}$",
@@ -28,7 +28,7 @@ _QUERY_PATTERNS = {
 }
 
 
-ABOUT: Final = About(
+ABOUT: Final = ApiDescription(
     "Tallystick node",
     "Interbank settlement API. Every outcome has a receipt that can be verified offline.",
     _PATH_PATTERNS,

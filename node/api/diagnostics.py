@@ -14,7 +14,7 @@ from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import height_of
 from tallystick.node.api.dependencies import PARTS, ApiParts
 from tallystick.node.api.ports import StatusView
-from tallystick.node.api.stall_messages import wanted
+from tallystick.node.api.stall_messages import describe_wait
 from tallystick.server import bounds
 
 STALLED_AFTER_MS: Final = 1_000
@@ -30,7 +30,7 @@ one view, and they can be fetched in milliseconds.
 
 async def why_stalled(request: web.Request) -> web.Response:
     """Respond with whether consensus is stalled and what it is waiting for."""
-    answer = explained(request.app[PARTS])
+    answer = stall_report(request.app[PARTS])
     return web.Response(text=answer.model_dump_json(), content_type="application/json")
 
 
@@ -51,7 +51,7 @@ async def evidence(request: web.Request) -> web.Response:
     return web.Response(text=answer.model_dump_json(), content_type="application/json")
 
 
-def explained(parts: ApiParts) -> schemas.WhyStalledResponse:
+def stall_report(parts: ApiParts) -> schemas.WhyStalledResponse:
     """Build the stall diagnosis from the node's current status."""
     now_ms, status = parts.now_ms(), parts.node.status()
     waiting = status.waiting
@@ -118,7 +118,7 @@ def _sentence(
     place = f"{'term' if status.engine == 'raft' else 'view'} {status.view}"
     return (
         f"Height {waiting.height} has been waiting for {waited_ms} ms in {place} for "
-        f"{wanted(waiting, names)}. {last}."
+        f"{describe_wait(waiting, names)}. {last}."
     )
 
 

@@ -12,23 +12,23 @@ from tallystick.network.wire import bounds as wire_bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.cpu_throttle import Turns
+from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import ApiParts
 from tallystick.node.core.effects import Answer
 from tallystick.server.auth.tokens import Principal
 
-LATER: Final = frozenset(
+TEMPORARY_REASONS: Final = frozenset(
     {RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT, RejectReason.NOT_READY}
 )
 """Temporary refusal reasons, which say nothing about the transaction itself."""
 
-LOOKS_AT_ONCE: Final = 64
+LOOKUP_BATCH: Final = 64
 """Number of transactions looked up per event loop iteration, about 0.3 ms of work."""
 
 
-async def with_what_stands(
+async def resolve_duplicates(
     parts: ApiParts,
-    turns: Turns,
+    turns: CpuThrottle,
     principal: Principal,
     raws: Sequence[bytes],
     answers: Sequence[Answer],
@@ -40,16 +40,16 @@ async def with_what_stands(
     only to this request.
     """
     told = list(answers)
-    open_ = [index for index, answer in enumerate(answers) if answer.reason in LATER]
-    looks = parts.quotas.take_looks(principal.name, len(open_))
-    for first in range(0, looks, LOOKS_AT_ONCE):
+    open_ = [index for index, answer in enumerate(answers) if answer.reason in TEMPORARY_REASONS]
+    looks = parts.quotas.take_lookups(principal.name, len(open_))
+    for first in range(0, looks, LOOKUP_BATCH):
         async with turns.turn():
-            for index in open_[first : min(first + LOOKS_AT_ONCE, looks)]:
-                told[index] = _standing(parts, principal, raws[index], answers[index])
+            for index in open_[first : min(first + LOOKUP_BATCH, looks)]:
+                told[index] = _known_state(parts, principal, raws[index], answers[index])
     return tuple(told)
 
 
-def _standing(parts: ApiParts, principal: Principal, raw: bytes, refused: Answer) -> Answer:
+def _known_state(parts: ApiParts, principal: Principal, raw: bytes, refused: Answer) -> Answer:
     if len(raw) > wire_bounds.TRANSACTION_BYTES_MAX:
         return refused
     try:

@@ -36,7 +36,7 @@ LEFT_MIN_S: Final = 0.5
 """Minimum part of the client's timeout that is left for the payment after scoring time is
 deducted.
 """
-TOGETHER_MAX: Final = 40
+BATCH_MAX: Final = 40
 """Maximum payments batched into one score request. The service can score this many within the
 deadline.
 """
@@ -125,7 +125,7 @@ class ScoredSubmitter:
         """Add payments to the current scoring batch and return its task. Payments that arrive in
         the same event loop iteration share a batch, so batches grow with load.
         """
-        if self._round is None or len(self._gathered) + len(payments) > TOGETHER_MAX:
+        if self._round is None or len(self._gathered) + len(payments) > BATCH_MAX:
             self._gathered = {}
             self._round = asyncio.create_task(self._score(self._gathered))
             self._rounds.add(self._round)
@@ -225,7 +225,7 @@ class ScoredPayments:
             if payer is None or bank not in (None, payer.participant):
                 continue
             within_ms = rules.get((payment.asset, payer.tier))
-            if within_ms and _has_his_keys(payment, payer) and self._is_open(payment, reader):
+            if within_ms and _has_payer_keys(payment, payer) and self._is_open(payment, reader):
                 wanted[raw] = within_ms
         return wanted
 
@@ -256,7 +256,7 @@ class ScoredPayments:
         return self._within_ms
 
 
-def asking(
+def scored_submitter(
     service: str,
     node: Submitter,
     rules: Rules,
@@ -282,7 +282,7 @@ def _payment_in(raw: bytes) -> Payment | None:
     return None
 
 
-def _has_his_keys(payment: Payment, payer: AccountView) -> bool:
+def _has_payer_keys(payment: Payment, payer: AccountView) -> bool:
     """Return whether a payment lists the payer's required signing keys. The slower signature
     verification is left to the fraud service.
     """

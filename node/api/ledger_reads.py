@@ -35,7 +35,7 @@ from tallystick.network.wire.transactions import Attest, Payment, parties_of
 from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
-from tallystick.node.api.outcome_summary import became
+from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.schemas import plain
 from tallystick.node.api.submission import body_of, read_body
@@ -245,7 +245,7 @@ def _deadline(request: web.Request) -> int | None:
 
 
 def _ordered(found: Receipt) -> schemas.TransactionResponse:
-    outcome, said = found.outcome, became(found.outcome)
+    outcome, said = found.outcome, summarize_outcome(found.outcome)
     return schemas.TransactionResponse.model_validate(
         {
             "account": outcome.account.hex(),

@@ -12,7 +12,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 
 
 @dataclass(frozen=True, slots=True)
-class Became:
+class OutcomeSummary:
     """A transaction's outcome, as shown in API responses."""
 
     state: str
@@ -25,10 +25,10 @@ class Became:
     """The message for the reason code, or empty if the transaction has settled."""
 
 
-def became(outcome: Outcome) -> Became:
+def summarize_outcome(outcome: Outcome) -> OutcomeSummary:
     """Convert a ledger outcome to its API summary."""
     known: RejectReason | None = BY_NUMBER.get(outcome.reason)
-    return Became(
+    return OutcomeSummary(
         "final" if outcome.final else "waiting",
         Status(outcome.status).name.lower(),
         known.code if known else str(outcome.reason) if outcome.reason else None,

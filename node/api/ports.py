@@ -256,7 +256,7 @@ class Submitter(Protocol):
         ...
 
 
-class Leading(Protocol):
+class ValidatorOperations(Protocol):
     """Operations that only a validator supports: quorum reads, leadership transfer and signing
     readiness for a protocol upgrade.
     """

@@ -8,7 +8,7 @@ from typing import Final
 
 from tallystick.consensus.stall_status import Phase, Waiting, how_many
 
-_SAID: Final[dict[Phase, tuple[str, str]]] = {
+_TEMPLATES: Final[dict[Phase, tuple[str, str]]] = {
     Phase.PROPOSAL: ("a proposal from {whom}", "a proposal from {whom}"),
     Phase.OWN_BLOCK: ("the block that {whom} is building", "the block that {whom} is building"),
     Phase.JUDGEMENT: ("{whom} to validate the proposed block", "{whom} to validate the proposed block"),
@@ -38,18 +38,18 @@ _SAID: Final[dict[Phase, tuple[str, str]]] = {
 """Singular and plural message templates for each phase. Other phases use `Waiting.unblocks`."""
 
 
-def wanted(waiting: Waiting, names: Mapping[int, str]) -> str:
+def describe_wait(waiting: Waiting, names: Mapping[int, str]) -> str:
     """Describe what the node is waiting for. `names` maps validator ids to names; a validator
     without a name is shown by id.
     """
-    said = _SAID.get(waiting.phase)
+    said = _TEMPLATES.get(waiting.phase)
     if said is None:
         return waiting.unblocks
     one = min(waiting.needed, len(waiting.awaited)) <= 1
-    return said[0 if one else 1].format(whom=_whom(waiting, names))
+    return said[0 if one else 1].format(whom=_format_validators(waiting, names))
 
 
-def _whom(waiting: Waiting, names: Mapping[int, str]) -> str:
+def _format_validators(waiting: Waiting, names: Mapping[int, str]) -> str:
     """Format the awaited validators, such as "bank-c and bank-d" or "two of bank-b, bank-c,
     bank-d".
     """

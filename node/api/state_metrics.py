@@ -12,7 +12,7 @@ from prometheus_client.registry import Collector
 
 from tallystick.network.transport.peer_connections import Links
 from tallystick.node.api.dependencies import ApiParts
-from tallystick.node.api.diagnostics import explained
+from tallystick.node.api.diagnostics import stall_report
 from tallystick.node.api.metrics import NodeGauges
 from tallystick.node.api.stall_log import log_stalls
 from tallystick.node.api.status_handlers import members_missing, missing_for_ready
@@ -20,7 +20,7 @@ from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.telemetry import Reading
 
 
-class Watch(Protocol):
+class MetricRegistrar(Protocol):
     """A function that registers a metric to be read at scrape time, such as `Telemetry.watch`."""
 
     def __call__(
@@ -33,14 +33,14 @@ class Watch(Protocol):
     ) -> None: ...
 
 
-def show_state(parts: ApiParts, app: web.Application) -> None:
+def register_state_metrics(parts: ApiParts, app: web.Application) -> None:
     """Register the node's status metrics and start logging consensus stalls."""
-    log_stalls(app, partial(explained, parts))
+    log_stalls(app, partial(stall_report, parts))
     parts.registry.register(NodeGauges(parts.node.status, parts.now_ms))
     parts.registry.register(StateGauges(parts))
 
 
-def show_links(watch: Watch, links: Links) -> None:
+def register_peer_metrics(watch: MetricRegistrar, links: Links) -> None:
     """Register the metrics for the node's peer connections."""
     garbage, outbox = links.garbage_by_peer, links.outbox_bytes_by_peer
     watch("peer_garbage", "Invalid messages received from a peer.", garbage, "peer", "counter")
@@ -58,7 +58,7 @@ def show_links(watch: Watch, links: Links) -> None:
     watch("peers_misconfigured", misconfigured, lambda: len(links.faults))
 
 
-def show_disk(watch: Watch, health: DiskHealth) -> None:
+def register_disk_metrics(watch: MetricRegistrar, health: DiskHealth) -> None:
     """Register the health metrics for the data disk."""
     watch("disk_write_seconds", "Current duration of a synced disk write.", health.write_seconds)
     watch("disk_free_bytes", "Free space on the data disk.", lambda: health.free_bytes)

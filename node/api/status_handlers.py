@@ -20,7 +20,7 @@ from tallystick.node.api.dependencies import PARTS, ApiParts
 from tallystick.node.api.diagnostics import lag
 from tallystick.node.api.ports import StatusView
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.metrics import metrics_answer
+from tallystick.server.http.metrics import metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.openapi import OPENAPI
 
@@ -190,7 +190,7 @@ async def readyz(request: web.Request) -> web.Response:
 
 async def metrics(request: web.Request) -> web.Response:
     """Respond with the node's Prometheus metrics."""
-    return metrics_answer(request, request.app[PARTS].registry)
+    return metrics_response(request, request.app[PARTS].registry)
 
 
 async def openapi(request: web.Request) -> web.Response:

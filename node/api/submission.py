@@ -23,15 +23,20 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts, Network
-from tallystick.node.api.duplicate_lookup import LATER, with_what_stands
-from tallystick.node.api.outcome_summary import became
+from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
+from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.schemas import TransactionsRequest
 from tallystick.node.api.submission_log import log_many, log_one, log_refused
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
-from tallystick.server.http.error_responses import OVERLOAD, TooManyTransactions, not_now, problem
+from tallystick.server.http.error_responses import (
+    OVERLOAD,
+    TooManyTransactions,
+    problem,
+    retry_later_message,
+)
 from tallystick.server.http.middleware import PRINCIPAL
 
 M = TypeVar("M", bound=BaseModel)
@@ -215,7 +220,7 @@ async def _answers(
     try:
         answers = await _submitted(parts, principal, raws, wait, timeout_ms, in_part)
     except Refused as refused:
-        if refused.reason not in LATER:
+        if refused.reason not in TEMPORARY_REASONS:
             raise
         refusal, answers = refused, ()
     if len(answers) < len(raws):
@@ -223,8 +228,8 @@ async def _answers(
         left = [Answer("refused", each, reason) for each in body_ids(raws[len(answers) :])]
         answers = (*answers, *left)
     counted = Counter((a.state, a.reason) for a in answers)
-    if any(reason in LATER for _, reason in counted):
-        told = await with_what_stands(parts, request.app[TURNS], principal, raws, answers)
+    if any(reason in TEMPORARY_REASONS for _, reason in counted):
+        told = await resolve_duplicates(parts, request.app[TURNS], principal, raws, answers)
         if refusal is not None and told == answers:
             raise refusal
         answers, counted = told, Counter((a.state, a.reason) for a in told)
@@ -305,12 +310,14 @@ async def result_of(
     account, id_, digest = identify(parts.network, raw)
     receipt, state, status = None, answer.state, None
     reason = answer.reason.code if answer.reason else None
-    detail = not_now(answer.reason) if answer.reason in LATER else answer.detail
+    detail = (
+        retry_later_message(answer.reason) if answer.reason in TEMPORARY_REASONS else answer.detail
+    )
     if answer.state == "final":
         found = await turns.receipt(parts.node.reader, answer.height, answer.index)
         if request[PRINCIPAL].is_customer:
             found = without_findings(found)
-        receipt, said = receipt_to_document(found), became(found.outcome)
+        receipt, said = receipt_to_document(found), summarize_outcome(found.outcome)
         state, status, reason, detail = said.state, said.status, said.reason, said.detail
     return schemas.TransactionResult.model_construct(
         body_id=answer.body_id.hex(),

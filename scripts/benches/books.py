@@ -24,7 +24,7 @@ from benches.load import percentile
 from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
 from benches.runner import show
 from localnet.network import BOOKS, TICKS_PER_S, LocalNetwork, ScriptError, tallystick
-from tallystick.services.books.rebuild import LEFT_S
+from tallystick.services.books.rebuild import READER_GRACE_S
 
 ORDER = (False, True, True, False) * 2
 """Whether the books service runs in each interval."""
@@ -150,7 +150,7 @@ def rebuild(network: LocalNetwork) -> dict[str, float]:
     seconds = json.loads(run.stdout)["seconds"]
     return {
         # The final wait for readers of the old tables does not depend on the number of payments.
-        "rebuild_s_per_million": round((seconds - LEFT_S) / millions + LEFT_S, 1),
+        "rebuild_s_per_million": round((seconds - READER_GRACE_S) / millions + READER_GRACE_S, 1),
         "disk_mb_per_million": round(size / 1e6 / millions),
         "payments": round(1e6 * millions),
     }

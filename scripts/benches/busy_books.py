@@ -26,11 +26,11 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.database import SqliteDatabase
-from tallystick.services.books.projection.table_generations import begin_books
-from tallystick.services.books.queries import Wanted, history, period_of, statement
+from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.queries import PaymentQuery, history, period_of, statement
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.tables import STRETCH
+from tallystick.services.books.tables import CHUNK_ENTRIES
 from tallystick.services.books.visibility import Viewer
 from vectors.examples import example_genesis
 
@@ -75,7 +75,7 @@ async def begin(path: Path, genesis: Genesis) -> None:
     """Create an empty books database for a network."""
     database = SqliteDatabase(path)
     await database.write(migrate)
-    await database.write(begin_books, genesis)
+    await database.write(initialize_books, genesis)
     await database.close()
 
 
@@ -98,7 +98,7 @@ def fill(path: Path, payments: int) -> None:
         "customers": CUSTOMERS,
         "turns": payments // CUSTOMERS,
         "spare": SPARE_MINOR,
-        "stretch": STRETCH,
+        "stretch": CHUNK_ENTRIES,
         "account": busy_account(),
     }
     place = f"(((1 + x / {PER_BLOCK}) << {INDEX_BITS}) + x % {PER_BLOCK})"
@@ -161,17 +161,17 @@ async def _ask(path: Path) -> dict[str, float]:
     month = await books.ask(period_of, "2023-12", ZoneInfo("Europe/Zurich"))
 
     async def first_page() -> None:
-        page = await books.ask(history, bank, account, Wanted())
+        page = await books.ask(history, bank, account, PaymentQuery())
         _expect(len(page.lines) == 50)
 
     async def months_statement() -> None:
         (totals,) = await books.ask(statement, bank, account, month.first_height, month.last_height)
-        wanted = Wanted(from_ms=month.begin_ms, to_ms=month.end_ms, newest_first=False)
+        wanted = PaymentQuery(from_ms=month.begin_ms, to_ms=month.end_ms, newest_first=False)
         page = await books.ask(history, bank, account, wanted)
         _expect(len(page.lines) == 50 and totals.payments > 50)
 
     async def finds_nothing() -> None:
-        page = await books.ask(history, bank, account, Wanted(amount_min=10**12))
+        page = await books.ask(history, bank, account, PaymentQuery(amount_min=10**12))
         _expect(not page.lines and page.searched_to is not None)
 
     found = {

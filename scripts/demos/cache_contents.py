@@ -10,7 +10,7 @@ Example:
 import msgspec
 
 from tallystick.server.ratelimit.redis_address import RedisAddress
-from tallystick.services.books.cache.encryption import PREFIX, Seal
+from tallystick.services.books.cache.encryption import PREFIX, CacheCipher
 from tallystick.services.books.queries.totals_cache import BALANCES
 from tallystick.services.books.view_models import Balance
 
@@ -21,7 +21,7 @@ CachedBalancesByAccount = dict[bytes, tuple[int, tuple[Balance, ...]]]
 """Maps each account to its latest cached balances, as (height, balances)."""
 
 
-def balances_in(address: RedisAddress, seal: Seal) -> CachedBalancesByAccount:
+def balances_in(address: RedisAddress, seal: CacheCipher) -> CachedBalancesByAccount:
     """Return the balances cached in Redis that `seal` can decrypt."""
     found: CachedBalancesByAccount = {}
     with address.client(ANSWER_S, ANSWER_S) as redis:

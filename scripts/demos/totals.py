@@ -15,7 +15,7 @@ from localnet.bulk_client import NodeClient
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
 from servers.patroni import PatroniCluster
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.services.books.cache.factory import seal_of
+from tallystick.services.books.cache.factory import cache_cipher_for
 from tallystick.services.books.config import load_config
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -75,7 +75,7 @@ def in_redis(network: LocalNetwork, accounts: Iterable[str], height: int) -> dic
     read = partial(
         balances_in,
         redis_address(config.cache, books.parent),
-        seal_of(config.tls_key.read_bytes(), genesis),
+        cache_cipher_for(config.tls_key.read_bytes(), genesis),
     )
     lacking = set(accounts)
 

@@ -19,9 +19,9 @@ from localnet.network import (
     tallystick,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.services.books.bootstrap import BooksPlan, found_books
+from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.interbank.commands import open_desk
+from tallystick.services.iso.interbank.commands import open_gateway_admin
 
 BOOKS: Final = "books"
 HUB: Final = "hub"
@@ -76,7 +76,7 @@ class BankServices:
     def found(self) -> None:
         """Generate keys and write the configuration for both services."""
         root = self.network.folder
-        books = found_books(
+        books = create_books_folder(
             BooksPlan(self.folder, self.network_file, root / "tokens" / "books.jwt", root / "tokens" / "jwks.json", self.port, name=f"{self.bank}-books")
         )  # fmt: skip
         self.network_file.write_text(
@@ -149,10 +149,10 @@ async def exchange_cards(offices: Sequence[BankServices]) -> None:
     """
     settings = {each.bank: load_config(each.folder / "iso.toml") for each in offices}
     for each in offices:
-        async with open_desk(settings[each.bank]) as desk:
+        async with open_gateway_admin(settings[each.bank]) as desk:
             await desk.make_card(f"https://127.0.0.1:{each.port + 1}", new_keys=False, add_to=None)
     for each in offices:
-        async with open_desk(settings[each.bank]) as desk:
+        async with open_gateway_admin(settings[each.bank]) as desk:
             for bank, other in settings.items():
                 if bank != each.bank:
                     await desk.know(other.card)

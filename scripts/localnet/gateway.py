@@ -19,10 +19,10 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.iso.config import load_config as load_hub
-from tallystick.services.iso.interbank.commands import open_desk
+from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.personal_data.payee_directory import add
 from tallystick.services.personal_data.payee_entry import payee_of
 from tallystick.services.personal_data.tables import bind
@@ -109,7 +109,7 @@ class LocalHub:
             if name in numbers
         ]
         try:
-            await database.keep(begin_books, genesis)
+            await database.keep(initialize_books, genesis)
             await database.keep(migrate)
             await database.keep(bind, vault)
             await database.keep(add, vault, int(numbers[self.bank]), banks, [], "localnet", 1)
@@ -117,14 +117,14 @@ class LocalHub:
             await database.close()
             vault.close()
         if self.passes:
-            async with open_desk(load_hub(self.config)) as desk:
+            async with open_gateway_admin(load_hub(self.config)) as desk:
                 await desk.make_card(f"https://127.0.0.1:{self.port}", new_keys=False, add_to=None)
 
     def know(self, other: "LocalHub") -> None:
         """Make this gateway trust another gateway's descriptor."""
 
         async def known() -> None:
-            async with open_desk(load_hub(self.config)) as desk:
+            async with open_gateway_admin(load_hub(self.config)) as desk:
                 await desk.know(load_hub(other.config).card)
 
         asyncio.run(known())

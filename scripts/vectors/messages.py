@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from tallystick.network.iso20022.message_commitment import message_root
-from tallystick.services.iso.interbank.envelope import bound_to, said_of
+from tallystick.services.iso.interbank.envelope import acknowledgement_digest, hpke_info
 from tallystick.services.iso.interbank.gateway_descriptor import Card, card_digest, card_to_bytes
 from vectors.examples import CREATED_MS, Network, vote_key, witness_of
 
@@ -45,6 +45,6 @@ def message_vectors(network: Network) -> dict[str, Any]:
         "content_hash": content_hash,
         "root": root,
         "payment": payment,
-        "bound_to": bound_to(network.chain, 3, 2, sealing),
-        "promise": said_of(network.chain, 3, 2, payment, root, CREATED_MS),
+        "bound_to": hpke_info(network.chain, 3, 2, sealing),
+        "promise": acknowledgement_digest(network.chain, 3, 2, payment, root, CREATED_MS),
     }

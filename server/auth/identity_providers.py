@@ -15,7 +15,7 @@ from tallystick.network.openid_client import Issuer
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
-from tallystick.server.auth.tokens import SCOPE_CLAIMS, Powers, Scope, known_scopes
+from tallystick.server.auth.tokens import SCOPE_CLAIMS, ProviderPermissions, Scope, known_scopes
 
 ANY: Final = "any"
 """The `participant` value that lets a provider issue tokens for any bank."""
@@ -37,7 +37,7 @@ _PEOPLE: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
 
 
 @dataclass(frozen=True, slots=True)
-class People:
+class LoginSettings:
     """OpenID Connect client settings for logging in to the books service's web UI."""
 
     client: str
@@ -54,21 +54,21 @@ class People:
 
 
 @dataclass(frozen=True, slots=True)
-class IssuerEntry:
+class IdentityProviderConfig:
     """The configuration of one identity provider."""
 
     name: str
     """Display name for logs, metrics and the login page."""
     url: str
     """The `iss` claim of the provider's tokens, and the base URL of its discovery document."""
-    powers: Powers
+    powers: ProviderPermissions
     authority: Path | None = None
     """CA file for verifying the provider's TLS certificate. None uses the system trust store."""
     certificates: Path | None = None
     """CA file for client certificates that may accompany a token. Such a certificate grants no
     permissions by itself.
     """
-    people: People | None = None
+    people: LoginSettings | None = None
     audience: str = ""
     """The expected `aud` claim. Empty means the network's chain id."""
     scope_claims: tuple[str, ...] = SCOPE_CLAIMS
@@ -79,7 +79,7 @@ class IssuerEntry:
         return Issuer(self.url, self.authority)
 
 
-def load_issuers(path: Path) -> tuple[IssuerEntry, ...]:
+def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
     """Load the identity providers from a TOML file.
 
     Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
@@ -107,7 +107,7 @@ def load_issuers(path: Path) -> tuple[IssuerEntry, ...]:
     return found
 
 
-def _entry(entry: Mapping[str, object], folder: Path, where: str) -> IssuerEntry:
+def _entry(entry: Mapping[str, object], folder: Path, where: str) -> IdentityProviderConfig:
     if unknown := set(entry) - _FIELDS:
         raise ValueError(f"{where}: unknown field {min(unknown)}")
     name = _text(entry, "name", where)
@@ -128,10 +128,10 @@ def _entry(entry: Mapping[str, object], folder: Path, where: str) -> IssuerEntry
             "accounts"
         )
     people = entry.get("people")
-    found = IssuerEntry(
+    found = IdentityProviderConfig(
         name,
         _text(entry, "url", where),
-        Powers(known_scopes(scopes), participant),
+        ProviderPermissions(known_scopes(scopes), participant),
         _file(entry, "authority", folder, where),
         _file(entry, "certificates", folder, where),
         None if people is None else _people(people, folder, f"{where}: people"),
@@ -156,7 +156,7 @@ def _participant(value: object, where: str) -> ParticipantId | None:
     )
 
 
-def _people(table: object, folder: Path, where: str) -> People:
+def _people(table: object, folder: Path, where: str) -> LoginSettings:
     if not isinstance(table, dict):
         raise ValueError(f"{where}: must be an [issuer.people] table")
     if unknown := set(table) - _PEOPLE:
@@ -174,7 +174,7 @@ def _people(table: object, folder: Path, where: str) -> People:
         )
     asked = _text(table, "scope", where).split() if "scope" in table else []
     scope = " ".join(dict.fromkeys(["openid", *asked]))
-    return People(_text(table, "client", where), secret, acr, amr, scope)
+    return LoginSettings(_text(table, "client", where), secret, acr, amr, scope)
 
 
 def _text(entry: Mapping[str, object], field: str, where: str) -> str:

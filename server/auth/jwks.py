@@ -43,7 +43,7 @@ class IssuerKey:
     key: PublicKey
 
 
-class _Foreign(Exception):
+class _UnusableKey(Exception):
     """Raised for a valid key that cannot be used to verify tokens. The message gives the reason."""
 
 
@@ -63,7 +63,7 @@ def load_jwks(document: bytes) -> dict[str, IssuerKey]:
         where = f"key {position}"
         try:
             kid, key = _issuer_key(entry, where)
-        except _Foreign as why:
+        except _UnusableKey as why:
             passed_over.append(f"{where} {why}")
             continue
         if kid in found:
@@ -82,7 +82,7 @@ def published_keys(document: bytes) -> dict[str, IssuerKey]:
     """
     found: dict[str, IssuerKey] = {}
     for position, entry in enumerate(_entries(document)):
-        with suppress(_Foreign, ValueError):
+        with suppress(_UnusableKey, ValueError):
             kid, key = _issuer_key(entry, f"key {position}")
             found.setdefault(kid, key)
     return found
@@ -113,21 +113,21 @@ def _issuer_key(entry: object, where: str) -> tuple[str, IssuerKey]:
 
 
 def _algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the algorithms for which this key may be used. Raises `_Foreign` if there are none."""
+    """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are none."""
     kind, curve = entry.get("kty"), entry.get("crv")
     algorithms = _ALGORITHMS_OF.get((str(kind), None if kind == "RSA" else str(curve)))
     if algorithms is None:
-        raise _Foreign(f"has the unsupported type {kind} {curve or ''}".rstrip())
+        raise _UnusableKey(f"has the unsupported type {kind} {curve or ''}".rstrip())
     if entry.get("use", "sig") != "sig":
-        raise _Foreign("is not a signing key")
+        raise _UnusableKey("is not a signing key")
     operations = entry.get("key_ops", ["verify"])
     if not isinstance(operations, list) or "verify" not in operations:
-        raise _Foreign('does not list "verify" in key_ops')
+        raise _UnusableKey('does not list "verify" in key_ops')
     named = entry.get("alg")
     if named is None or (kind == "OKP" and named in algorithms):
         return algorithms
     if named not in algorithms:
-        raise _Foreign(f"uses the unsupported algorithm {named}")
+        raise _UnusableKey(f"uses the unsupported algorithm {named}")
     return (str(named),)
 
 

@@ -21,15 +21,15 @@ from prometheus_client import CollectorRegistry, Gauge
 from tallystick.common.atomic_files import write_output
 from tallystick.network.openid_client import ProviderEndpoints
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.auth.identity_providers import IssuerEntry
+from tallystick.server.auth.identity_providers import IdentityProviderConfig
 from tallystick.server.auth.jwks import IssuerKey, published_keys
-from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, Powers
+from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, ProviderPermissions
 
-REGULARLY_S: Final = 300.0
+KEY_REFRESH_S: Final = 300.0
 """Refresh interval for a reachable provider, and thus the longest time that a revoked key is still
 accepted.
 """
-SILENT_S: Final = 15.0
+UNREACHABLE_RETRY_S: Final = 15.0
 """Retry interval for an unreachable provider."""
 AGAIN_S: Final = 5.0
 """Minimum interval between refreshes triggered by unknown key ids."""
@@ -39,12 +39,12 @@ WAIT_S: Final = 3.0
 log = structlog.get_logger("tallystick.api")
 
 
-class FoundKeys:
+class ProviderKeyCache:
     """The cached signing keys of one identity provider."""
 
     def __init__(
         self,
-        entry: IssuerEntry,
+        entry: IdentityProviderConfig,
         kept: Path,
         changed: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
@@ -72,7 +72,7 @@ class FoundKeys:
         return self.entry.name
 
     @property
-    def powers(self) -> Powers:
+    def powers(self) -> ProviderPermissions:
         return self.entry.powers
 
     @property
@@ -90,13 +90,13 @@ class FoundKeys:
         """
         return self._offer if self.silent_since_s is None else None
 
-    def change(self, entry: IssuerEntry) -> None:
+    def change(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
         self.entry, self.issuer, self._offer = entry, entry.client(), None
 
     def tend(self) -> None:
         """Start a background key refresh if one is due."""
-        rest_s = REGULARLY_S if self.silent_since_s is None else SILENT_S
+        rest_s = KEY_REFRESH_S if self.silent_since_s is None else UNREACHABLE_RETRY_S
         if self._clock_s() - self._looked_s >= rest_s:
             self._begin()
 
@@ -107,7 +107,7 @@ class FoundKeys:
         if self._clock_s() - self._looked_s >= AGAIN_S:
             self._begin()
 
-    async def look_again(self) -> None:
+    async def refresh_and_wait(self) -> None:
         """Refresh the keys for an unknown key id and wait up to `WAIT_S` for the result. Concurrent
         callers share one refresh.
         """
@@ -208,7 +208,7 @@ class FoundKeys:
             )
 
 
-class Issuers:
+class IdentityProviders:
     """The key caches of all configured identity providers. `by_address` maps each current
     provider's URL to its cache.
     """
@@ -217,7 +217,7 @@ class Issuers:
         self, kept: Path, changed: Callable[[], None], registry: CollectorRegistry
     ) -> None:
         """Create an empty set of providers whose keys are cached in the folder `kept`."""
-        self.by_address: dict[str, FoundKeys] = {}
+        self.by_address: dict[str, ProviderKeyCache] = {}
         self._kept, self._changed = kept, changed
         self._silent = Gauge(
             "tallystick_issuer_silent_seconds",
@@ -232,7 +232,7 @@ class Issuers:
             registry=registry,
         )
 
-    def take(self, entries: Iterable[IssuerEntry]) -> None:
+    def take(self, entries: Iterable[IdentityProviderConfig]) -> None:
         """Replace the configured providers, keeping the cached keys of those that remain."""
         before = dict(self.by_address)
         self.by_address.clear()
@@ -240,7 +240,7 @@ class Issuers:
             found = before.pop(entry.url, None)
             if found is None:
                 kept = self._kept / f"{quote(entry.name, safe='')}.json"
-                found = FoundKeys(entry, kept, self._changed)
+                found = ProviderKeyCache(entry, kept, self._changed)
             elif found.entry != entry:
                 found.change(entry)
             self.by_address[entry.url] = found

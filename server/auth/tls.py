@@ -23,11 +23,11 @@ def server_context(
     context.num_tickets = 0  # a removed principal must not resume a session
     context.load_cert_chain(certificate, key)
     context.set_alpn_protocols(["http/1.1"])
-    list_clients(context, client_certificates_pem)
+    trust_client_certificates(context, client_certificates_pem)
     return context
 
 
-def list_clients(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
+def trust_client_certificates(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
     """Add trusted client certificates to a TLS context, which may already be in use.
 
     Certificates cannot be removed. A removed principal still completes the handshake, and

@@ -87,7 +87,7 @@ class Principal:
     issuer: str = field(default="", compare=False)
     """The identity provider's URL, or empty if its keys come from a JWKS file."""
     powers: str = field(default="", compare=False)
-    """The provider's permissions when the token was verified, as `Powers.text`."""
+    """The provider's permissions when the token was verified, as `ProviderPermissions.text`."""
 
     @property
     def is_customer(self) -> bool:
@@ -96,7 +96,7 @@ class Principal:
 
 
 @dataclass(frozen=True, slots=True)
-class Powers:
+class ProviderPermissions:
     """The permissions that an identity provider may grant. Any other scope in its tokens is
     ignored.
     """
@@ -117,7 +117,7 @@ class KnownIssuer(Protocol):
     @property
     def name(self) -> str: ...
     @property
-    def powers(self) -> Powers: ...
+    def powers(self) -> ProviderPermissions: ...
     @property
     def keys(self) -> Mapping[str, IssuerKey]: ...
     @property
@@ -202,7 +202,7 @@ def _key_for(header: Mapping[str, object], keys: Mapping[str, IssuerKey]) -> tup
     return issuer, algorithm
 
 
-class Tokens:
+class TokenVerifier:
     """Verifies bearer tokens and caches the valid ones until they expire."""
 
     def __init__(
@@ -308,7 +308,7 @@ class Tokens:
             )
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
         principal = _principal_of(claims, expires_s, scope_claims)
-        return principal if issuer is None else _within(principal, issuer, address)
+        return principal if issuer is None else _restrict_to_provider(principal, issuer, address)
 
     def _issuer_of(self, token: str) -> tuple[str, KnownIssuer | None]:
         """Return the identity provider named in a token's unverified `iss` claim, whose keys must
@@ -329,7 +329,7 @@ def _name_of(subject: str, issuer: KnownIssuer | None) -> str:
     return f"token:{subject}" if issuer is None else f"token:{issuer.name}/{subject}"
 
 
-def _within(principal: Principal, issuer: KnownIssuer, address: str) -> Principal:
+def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, address: str) -> Principal:
     """Restrict a principal to the permissions that its identity provider may grant.
 
     If the token lists accounts but the provider may not grant `read:accounts`, all read scopes are

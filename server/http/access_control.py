@@ -21,11 +21,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
-from tallystick.server.auth.oidc_discovery import FoundKeys
+from tallystick.server.auth.oidc_discovery import ProviderKeyCache
 from tallystick.server.auth.tokens import (
     Principal,
     Scope,
-    Tokens,
+    TokenVerifier,
     UnknownKey,
     accounts_of,
     known_scopes,
@@ -106,15 +106,15 @@ def _certified(entry: Mapping[str, object], folder: Path, where: str) -> Certifi
     return CertifiedPrincipal(principal, actual, pem)
 
 
-class Gate:
+class AccessControl:
     """Authenticates a request and checks that its principal may use the route."""
 
     def __init__(
         self,
-        tokens: Tokens | None,
+        tokens: TokenVerifier | None,
         certified: Mapping[bytes, Principal],
         metrics_open_on_loopback: bool = False,
-        issuers: Mapping[str, FoundKeys] = MappingProxyType({}),
+        issuers: Mapping[str, ProviderKeyCache] = MappingProxyType({}),
     ) -> None:
         """Create the gate. `certified` maps certificate key hashes to principals, and later changes
         to it take effect immediately. `issuers` maps provider URLs to the key caches to refresh for
@@ -129,7 +129,7 @@ class Gate:
         )
         self._grant: Callable[[Principal], Principal] = lambda principal: principal
 
-    def granting(self, grant: Callable[[Principal], Principal]) -> "Gate":
+    def granting(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
         """Return a gate that applies `grant` to each authenticated principal before it checks scopes."""
         gate = copy(self)
         gate._grant = grant
@@ -151,7 +151,7 @@ class Gate:
             issuer = self._issuers.get(unknown.issuer)
             if issuer is None:
                 raise
-            await issuer.look_again()
+            await issuer.refresh_and_wait()
         return self.admit(request, route)
 
     def admit(self, request: web.Request, route: Route) -> Principal | None:

@@ -20,7 +20,7 @@ from tallystick.server import bounds
 from tallystick.server.http import request_ids
 from tallystick.server.http.error_responses import (
     NODE,
-    Voice,
+    ErrorStyle,
     internal_problem,
     problem,
     problem_of_http,
@@ -28,13 +28,13 @@ from tallystick.server.http.error_responses import (
 
 
 class Connection(web.RequestHandler):
-    """An aiohttp connection handler that records the state that `to_give_up` needs."""
+    """An aiohttp connection handler that records the state that `connection_to_evict` needs."""
 
     def __init__(
         self,
         server: web.Server,
         answered: Callable[[int], None],
-        voice: Voice = NODE,
+        voice: ErrorStyle = NODE,
         **settings: Any,
     ) -> None:
         """Create the handler. `answered` is called with the status of each response that did not
@@ -94,12 +94,12 @@ class Connection(web.RequestHandler):
         return _with_headers(response)
 
 
-def open_ones(connections: Iterable[web.RequestHandler]) -> list[Connection]:
+def open_connections(connections: Iterable[web.RequestHandler]) -> list[Connection]:
     """Return the open connections. aiohttp lists closed connections for a short time too."""
     return [each for each in connections if isinstance(each, Connection) and _is_open(each)]
 
 
-def to_give_up(ours: Sequence[Connection]) -> Connection | None:
+def connection_to_evict(ours: Sequence[Connection]) -> Connection | None:
     """Choose the connection to close to make room for a new one, or return None if all are busy."""
     strangers = [each for each in ours if each.principal is None]
     if strangers:

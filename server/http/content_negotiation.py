@@ -11,7 +11,7 @@ _BYTES: Final = ("application/octet-stream", "application/*", "*/*")
 _WEIGHT: Final = re.compile(r"[01](\.[0-9]{0,3})?")
 
 
-def wants_json_alone(headers: Mapping[str, str]) -> bool:
+def accepts_only_json(headers: Mapping[str, str]) -> bool:
     """Return whether the client accepts JSON but not binary responses. A request without an Accept
     header accepts both.
     """
@@ -26,7 +26,7 @@ def prefers_open_metrics(headers: Mapping[str, str]) -> bool:
     return wanted > 0 and wanted >= weights.get("text/plain", 0.0)
 
 
-def reads_events(headers: Mapping[str, str]) -> bool:
+def accepts_event_stream(headers: Mapping[str, str]) -> bool:
     """Return whether the client explicitly accepts server-sent events, as EventSource does."""
     return _weights(headers).get(EVENTS, 0.0) > 0
 

@@ -18,7 +18,7 @@ _HEADERS: Final = {
 }
 
 
-def is_question(request: web.Request) -> bool:
+def is_preflight(request: web.Request) -> bool:
     """Return whether `request` is a CORS preflight request, which carries no token."""
     asks = hdrs.ACCESS_CONTROL_REQUEST_METHOD in request.headers
     return request.method == hdrs.METH_OPTIONS and asks and request.path.startswith("/v1/")

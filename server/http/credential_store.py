@@ -17,22 +17,22 @@ import structlog
 from prometheus_client import CollectorRegistry, Gauge
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.auth.identity_providers import IssuerEntry, load_issuers
+from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import IssuerKey, load_jwks
-from tallystick.server.auth.oidc_discovery import FoundKeys, Issuers
-from tallystick.server.auth.tls import list_clients, server_context
-from tallystick.server.auth.tokens import Principal, Tokens
-from tallystick.server.http.access_control import CertifiedPrincipal, Gate, load_principals
+from tallystick.server.auth.oidc_discovery import IdentityProviders, ProviderKeyCache
+from tallystick.server.auth.tls import server_context, trust_client_certificates
+from tallystick.server.auth.tokens import Principal, TokenVerifier
+from tallystick.server.http.access_control import AccessControl, CertifiedPrincipal, load_principals
 
 LOOK_S: Final = 2.0
 """Interval in seconds between checks for changed files. Each check takes two system calls."""
 
-KEPT: Final = "issuer-keys"
+KEY_CACHE_FOLDER: Final = "issuer-keys"
 """Name of the folder that caches identity providers' keys, inside a folder that the process can
 write.
 """
 
-Mark: TypeAlias = tuple[int, int, int] | None
+FileVersion: TypeAlias = tuple[int, int, int] | None
 """A file's inode, size and ctime (which also reflects permission changes), used to detect changes.
 None if the file does not exist.
 """
@@ -40,9 +40,9 @@ None if the file does not exist.
 log = structlog.get_logger("tallystick.api")
 
 
-class Credentials:
+class CredentialStore:
     """The client credentials that a server accepts. `tokens` and `certified` are kept up to date
-    for the `Gate`.
+    for the `AccessControl`.
     """
 
     def __init__(
@@ -84,23 +84,25 @@ class Credentials:
             raise OperationalError(str(error)) from None
         for path in self._marks:
             self._usable.labels(path.name).set(1)
-        self.issuers: dict[str, FoundKeys] = {}
+        self.issuers: dict[str, ProviderKeyCache] = {}
         """The identity providers' key caches, by URL."""
-        self._found: Issuers | None = None
+        self._found: IdentityProviders | None = None
         if issuers is not None:
-            self._found = Issuers((own or issuers.parent) / KEPT, self._forget, registry)
+            self._found = IdentityProviders(
+                (own or issuers.parent) / KEY_CACHE_FOLDER, self._forget, registry
+            )
             self.issuers = self._found.by_address
-        self.tokens: Tokens | None = None
+        self.tokens: TokenVerifier | None = None
         if keys is not None or issuers is not None:
-            self.tokens = Tokens(keys or {}, audience, now_ms, issuers=self.issuers)
+            self.tokens = TokenVerifier(keys or {}, audience, now_ms, issuers=self.issuers)
         if self._found is not None:
             self._found.take(entries)
         self.certified: dict[bytes, Principal] = {each.key_hash: each.principal for each in listed}
         self._listed = {each.certificate_pem for each in listed} | authorities
 
-    def gate(self, metrics_open_on_loopback: bool = False) -> Gate:
-        """Return a `Gate` that authenticates requests with these credentials."""
-        return Gate(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
+    def gate(self, metrics_open_on_loopback: bool = False) -> AccessControl:
+        """Return a `AccessControl` that authenticates requests with these credentials."""
+        return AccessControl(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
 
     def context(self, certificate: Path, key: Path) -> ssl.SSLContext:
         """Return the API's TLS context. Client certificates that are listed later are added to
@@ -158,7 +160,9 @@ class Credentials:
         if self.tokens is not None:
             self.tokens.forget()
 
-    def _take_issuers(self, entries: tuple[IssuerEntry, ...], authorities: set[str]) -> None:
+    def _take_issuers(
+        self, entries: tuple[IdentityProviderConfig, ...], authorities: set[str]
+    ) -> None:
         if self._found is not None:
             self._trust(authorities)
             self._found.take(entries)
@@ -168,7 +172,7 @@ class Credentials:
         issued.
         """
         if self._context is not None:
-            list_clients(self._context, certificates - self._listed)
+            trust_client_certificates(self._context, certificates - self._listed)
         self._listed |= certificates
 
     def _take_principals(self, listed: tuple[CertifiedPrincipal, ...]) -> None:
@@ -184,12 +188,12 @@ def _issuer_keys(path: Path) -> dict[str, IssuerKey]:
         raise ValueError(f"{path}: {error}") from None
 
 
-def _issuers(path: Path) -> tuple[tuple[IssuerEntry, ...], set[str]]:
+def _issuers(path: Path) -> tuple[tuple[IdentityProviderConfig, ...], set[str]]:
     entries = load_issuers(path)
     return entries, _authorities(entries)
 
 
-def _authorities(entries: Iterable[IssuerEntry]) -> set[str]:
+def _authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:
     """Return the PEM contents of the CAs whose client certificates may accompany a token."""
     found = set()
     for path in {each.certificates for each in entries if each.certificates is not None}:
@@ -202,7 +206,7 @@ def _authorities(entries: Iterable[IssuerEntry]) -> set[str]:
     return found
 
 
-def _mark(path: Path) -> Mark:
+def _mark(path: Path) -> FileVersion:
     try:
         found = path.stat()
     except OSError:

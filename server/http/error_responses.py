@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.http import request_ids
-from tallystick.server.ratelimit.quotas import NOTHING_TAKEN
+from tallystick.server.ratelimit.quotas import NOTHING_ACCEPTED
 
 PROBLEM_TYPE = "https://tallystick.invalid/problems/"
 CONTENT_TYPE = "application/problem+json"
@@ -58,20 +58,20 @@ request.
 
 
 @dataclass(frozen=True, slots=True)
-class Voice:
+class ErrorStyle:
     """The server-specific messages used in error responses."""
 
     failed: str = "The node had an internal error; see its log for the cause."
     stopped: str = "The node stopped before it could respond."
     titles: Mapping[RejectReason, str] = field(default_factory=lambda: _TITLES)
     """Titles that override the default messages of these reason codes."""
-    nothing_done: str = NOTHING_TAKEN
+    nothing_done: str = NOTHING_ACCEPTED
     """The last sentence of a refusal, which states that the request had no effect."""
     outcome_open: str = "The outcome is unknown: query any node by account and id."
     """The last sentence of a failure, which states that the outcome is unknown and what to do."""
 
 
-NODE: Final = Voice()
+NODE: Final = ErrorStyle()
 
 
 class TooManyTransactions(Refused):
@@ -99,7 +99,7 @@ def problem(
     detail: str = "",
     status: int | None = None,
     facts: Mapping[str, object] | None = None,
-    voice: Voice = NODE,
+    voice: ErrorStyle = NODE,
 ) -> web.Response:
     """Build the problem+json response for a reason code. Byte values in `facts` are encoded as
     hex.
@@ -128,18 +128,18 @@ def problem(
     )
 
 
-def not_now(reason: RejectReason) -> str:
+def retry_later_message(reason: RejectReason) -> str:
     """Return the message for a transaction in a batch that was refused for lack of capacity."""
     return f"{_TITLES.get(reason, reason.sentence)} Submit the same bytes again."
 
 
-def problem_of(refused: Refused, voice: Voice = NODE) -> web.Response:
+def problem_of(refused: Refused, voice: ErrorStyle = NODE) -> web.Response:
     """Convert a `Refused` exception to a problem+json response."""
     status = 413 if isinstance(refused, TooManyTransactions) else None
     return problem(refused.reason, refused.detail, status, refused.facts, voice)
 
 
-def problem_of_http(error: web.HTTPException, voice: Voice = NODE) -> web.Response:
+def problem_of_http(error: web.HTTPException, voice: ErrorStyle = NODE) -> web.Response:
     """Convert an aiohttp HTTP exception to a problem+json response."""
     match error:
         case web.HTTPNotFound():
@@ -166,24 +166,24 @@ def problem_of_http(error: web.HTTPException, voice: Voice = NODE) -> web.Respon
             return problem(RejectReason.BAD_REQUEST, error.reason, status=error.status)
 
 
-def internal_problem(voice: Voice = NODE) -> web.Response:
+def internal_problem(voice: ErrorStyle = NODE) -> web.Response:
     """Return a 500 response for an internal error. The details appear only in the log."""
     return _unknown("INTERNAL", 500, voice.failed, voice)
 
 
-def unavailable_problem(voice: Voice = NODE) -> web.Response:
+def unavailable_problem(voice: ErrorStyle = NODE) -> web.Response:
     """Return a 503 response for an operational failure during the request, such as a disk error or
     shutdown.
     """
     return _unknown("UNAVAILABLE", 503, voice.stopped, voice)
 
 
-def unread_problem(voice: Voice = NODE) -> web.Response:
+def unread_problem(voice: ErrorStyle = NODE) -> web.Response:
     """Return the 503 response that is sent when too much response data is waiting to be read."""
     return _unknown("UNAVAILABLE", 503, "Too many responses are waiting to be read.", voice)
 
 
-def _unknown(code: str, status: int, title: str, voice: Voice) -> web.Response:
+def _unknown(code: str, status: int, title: str, voice: ErrorStyle) -> web.Response:
     body = {
         "type": PROBLEM_TYPE + code,
         "title": title,

@@ -14,7 +14,7 @@ from aiohttp import web
 from tallystick.network.transport.listen_socket import listen
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server import bounds
-from tallystick.server.http.connection import Connection, open_ones, to_give_up
+from tallystick.server.http.connection import Connection, connection_to_evict, open_connections
 from tallystick.server.http.middleware import FRONT
 
 _PROTOCOL_LOG: Final = logging.getLogger("tallystick.api.protocol")
@@ -88,10 +88,10 @@ class ApiServer:
         """Return whether another connection can be accepted, closing an idle one if necessary."""
         if len(server.connections) < self._connections_max:
             return True
-        ours = open_ones(server.connections)
+        ours = open_connections(server.connections)
         if len(ours) < self._connections_max:
             return True
-        leaving = to_give_up(ours)
+        leaving = connection_to_evict(ours)
         if leaving is None or leaving.transport is None:
             return False
         leaving.transport.abort()

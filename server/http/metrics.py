@@ -10,7 +10,7 @@ from tallystick.server.http.content_negotiation import OPEN_METRICS, prefers_ope
 _SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
-def metrics_answer(request: web.Request, registry: CollectorRegistry) -> web.Response:
+def metrics_response(request: web.Request, registry: CollectorRegistry) -> web.Response:
     """Return the `/metrics` response, in OpenMetrics format if the client accepts it and in the
     Prometheus text format otherwise.
     """

@@ -27,13 +27,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import cors, request_ids
-from tallystick.server.http.access_control import Gate
+from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.connection import Connection, set_headers
-from tallystick.server.http.content_negotiation import EVENTS, reads_events
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.content_negotiation import EVENTS, accepts_event_stream
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.error_responses import (
     NODE,
-    Voice,
+    ErrorStyle,
     internal_problem,
     problem,
     problem_of,
@@ -56,21 +56,21 @@ CLIENT_GONE: Final = 499
 
 
 @dataclass(frozen=True, slots=True)
-class Front:
+class MiddlewareParts:
     """The dependencies of the request middleware: access control, rate limits and metrics."""
 
-    gate: Gate
+    gate: AccessControl
     quotas: Quotas
     meters: RequestMeters
-    credentials: Credentials | None = None
+    credentials: CredentialStore | None = None
     """Credentials to reload while the application runs, if any."""
-    voice: Voice = NODE
+    voice: ErrorStyle = NODE
 
 
 _COME_BACK_MS = 5_000
 """Reconnection delay sent to an EventSource client that cannot be served now."""
 
-FRONT: web.AppKey[Front] = web.AppKey("front", Front)
+FRONT: web.AppKey[MiddlewareParts] = web.AppKey("front", MiddlewareParts)
 TABLE: web.AppKey[dict[tuple[str, str], Route]] = web.AppKey("table", dict)
 PAGES: web.AppKey[set[tuple[str, str]]] = web.AppKey("pages", set)
 """The (method, path) pairs of web UI pages. They do their own access control, because users log in
@@ -79,8 +79,8 @@ and see errors as HTML.
 PRINCIPAL: web.RequestKey[Principal] = web.RequestKey("principal", Principal)
 
 
-def make_frame(
-    front: Front, routes: Sequence[Route], handlers: Mapping[str, Handler]
+def make_application(
+    front: MiddlewareParts, routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> web.Application:
     """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
     `InvariantError` if a route has no handler.
@@ -136,7 +136,7 @@ async def _refuse_undeclared_routes(app: web.Application) -> None:
 async def _check_access(request: web.Request, handler: Handler) -> web.StreamResponse:
     route = _row(request)
     if route is None:
-        if cors.is_question(request):
+        if cors.is_preflight(request):
             return web.Response(status=204)
         return await handler(request)  # aiohttp's own 404 or 405
     front = request.app[FRONT]
@@ -152,7 +152,7 @@ async def _check_access(request: web.Request, handler: Handler) -> web.StreamRes
     return await handler(request)
 
 
-def admitted_still(request: web.Request) -> Principal:
+def reauthorize(request: web.Request) -> Principal:
     """Authorize a long-running request again with the current credentials and return its principal.
     Raises `Refused` if its access has expired or been revoked.
     """
@@ -195,7 +195,7 @@ def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.
     An EventSource does not reconnect after any status other than 200 (WHATWG HTML, section 9.2.3).
     """
     body = refusal.body if isinstance(refusal, web.Response) else None
-    if not isinstance(body, bytes) or not reads_events(request.headers):
+    if not isinstance(body, bytes) or not accepts_event_stream(request.headers):
         return refusal
     text = b"retry: %d\nevent: end\ndata: %s\n\n" % (_COME_BACK_MS, body)
     return web.Response(body=text, content_type=EVENTS)

@@ -30,7 +30,7 @@ _OF_A_BODY = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class ApiDescription:
     """A server's OpenAPI title, description and parameter patterns."""
 
     title: str
@@ -40,7 +40,9 @@ class About:
     headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
 
 
-def openapi_document(routes: Sequence[Route], version: str, about: About) -> dict[str, Any]:
+def openapi_document(
+    routes: Sequence[Route], version: str, about: ApiDescription
+) -> dict[str, Any]:
     """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
@@ -63,7 +65,7 @@ def openapi_document(routes: Sequence[Route], version: str, about: About) -> dic
     }
 
 
-def _operation(route: Route, about: About) -> dict[str, Any]:
+def _operation(route: Route, about: ApiDescription) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": route.name,
         "summary": route.summary,
@@ -88,7 +90,7 @@ def _operation(route: Route, about: About) -> dict[str, Any]:
     return operation
 
 
-def _parameters(route: Route, about: About) -> list[dict[str, Any]]:
+def _parameters(route: Route, about: ApiDescription) -> list[dict[str, Any]]:
     in_path = [
         {
             "name": name,

@@ -75,7 +75,7 @@ _log = structlog.get_logger("supervisor")
 
 
 @dataclass(frozen=True, slots=True)
-class NodeComponent:
+class Component:
     """A part of a server process, with its start and stop functions."""
 
     name: str
@@ -98,7 +98,7 @@ class Supervisor:
 
     def __init__(
         self,
-        parts: Sequence[NodeComponent] = (),
+        parts: Sequence[Component] = (),
         wait_halted: Callable[[], Awaitable[str]] = _never_halts,
         reread: Callable[[], None] = lambda: None,
     ) -> None:
@@ -162,7 +162,7 @@ class Supervisor:
 
     @contextlib.asynccontextmanager
     async def _components(self) -> AsyncIterator[None]:
-        started: list[NodeComponent] = []
+        started: list[Component] = []
         try:
             for part in self._parts:
                 await part.start()
@@ -308,7 +308,7 @@ def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
     gc.set_threshold(*thresholds)
 
 
-async def _stop(part: NodeComponent) -> None:
+async def _stop(part: Component) -> None:
     try:
         async with asyncio.timeout(STOP_SECONDS_MAX):
             await part.stop()

@@ -22,9 +22,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
-from tallystick.server.ratelimit.redis_quotas import Leases
+from tallystick.server.ratelimit.redis_quotas import QuotaLeases
 
-NOTHING_TAKEN: Final = "Nothing in this request was accepted; earlier submissions are not affected."
+NOTHING_ACCEPTED: Final = (
+    "Nothing in this request was accepted; earlier submissions are not affected."
+)
 """The server cannot promise more without a lookup, because the same transactions may already have
 settled.
 """
@@ -66,7 +68,7 @@ class WindowStore(Storage, MovingWindowSupport):
         self,
         now_s: Callable[[], float],
         keys_max: int = bounds.QUOTA_PRINCIPALS_MAX,
-        leases: Leases | None = None,
+        leases: QuotaLeases | None = None,
     ) -> None:
         """Create the store. With `leases`, usage on other servers also counts, except for ledger
         lookups, which only load this server.
@@ -128,11 +130,11 @@ class WindowStore(Storage, MovingWindowSupport):
         raise NotImplementedError("this store supports only moving windows")
 
 
-class Room:
+class ConcurrencyLimit:
     """Limits concurrent use of a resource, both per principal and in total."""
 
     def __init__(
-        self, each_max: int, all_max: int, what: str, nothing_done: str = NOTHING_TAKEN
+        self, each_max: int, all_max: int, what: str, nothing_done: str = NOTHING_ACCEPTED
     ) -> None:
         """Create the limit. The error message names the resource as `what` and ends with
         `nothing_done`.
@@ -179,9 +181,9 @@ class Quotas:
         transactions_per_s: int,
         participant_transactions_per_s: int,
         now_s: Callable[[], float],
-        nothing_done: str = NOTHING_TAKEN,
+        nothing_done: str = NOTHING_ACCEPTED,
         rules: RequestRules | None = None,
-        leases: Leases | None = None,
+        leases: QuotaLeases | None = None,
     ) -> None:
         """Create the limits. `nothing_done` is appended to each error message to explain what
         happened to the request. `leases` shares the rate limits with other servers.
@@ -198,29 +200,29 @@ class Quotas:
         self._participants = RateLimitItemPerSecond(
             participant_transactions_per_s, namespace="participants"
         )
-        looks_per_s = min(transactions_per_s, bounds.LOOKS_PER_S_MAX)
+        looks_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
         self._looks = RateLimitItemPerSecond(looks_per_s, namespace="looks")
-        self.waiting = Room(
+        self.waiting = ConcurrencyLimit(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
             "submissions are waiting for a result",
             nothing_done,
         )
-        self.under_way = Room(
+        self.under_way = ConcurrencyLimit(
             bounds.REQUESTS_PER_PRINCIPAL_MAX,
             bounds.CONNECTIONS_MAX,
             "requests are in progress",
             nothing_done,
         )
         """Requests that have not been answered yet."""
-        self.reading = Room(
+        self.reading = ConcurrencyLimit(
             bounds.READING_BYTES_PER_PRINCIPAL_MAX,
             bounds.READING_BYTES_MAX,
             "request bodies are being processed",
             nothing_done,
         )
         """Bytes of request bodies that are being read or processed."""
-        self.answering = Room(
+        self.answering = ConcurrencyLimit(
             bounds.ANSWERING_BYTES_PER_PRINCIPAL_MAX,
             bounds.ANSWERING_BYTES_MAX,
             "responses are waiting to be read",
@@ -246,13 +248,13 @@ class Quotas:
     async def admit_request(
         self, principal: str, participant: ParticipantId | int | None, route: str
     ) -> None:
-        """Count one request like `take_request`, but delay a refusal by `REFUSED_S`. Otherwise a
+        """Count one request like `take_request`, but delay a refusal by `REFUSAL_DELAY_S`. Otherwise a
         client that retries immediately on every connection would slow down the others.
         """
         try:
             self.take_request(principal, participant, route)
         except Refused:
-            await asyncio.sleep(bounds.REFUSED_S)
+            await asyncio.sleep(bounds.REFUSAL_DELAY_S)
             raise
 
     def _refuse(self, quota: RateLimitItem, whose: str, what: str = "requests") -> None:
@@ -300,7 +302,7 @@ class Quotas:
         self.take_transactions(principal, participant, taken)
         return taken
 
-    def take_looks(self, principal: str, count: int) -> int:
+    def take_lookups(self, principal: str, count: int) -> int:
         """Reserve ledger lookups for up to `count` refused transactions and return how many were
         granted.
         """

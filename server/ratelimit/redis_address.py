@@ -123,7 +123,7 @@ def redis_address(url: str, folder: Path) -> RedisAddress:
     )
 
 
-def redis_faults() -> tuple[type[Exception], ...]:
+def redis_error_types() -> tuple[type[Exception], ...]:
     """Return the exception types that a Redis client raises when the server is down, slow, full,
     read-only or not Redis.
     """
@@ -132,7 +132,7 @@ def redis_faults() -> tuple[type[Exception], ...]:
     return RedisError, OSError, ValueError
 
 
-def fault_words(error: Exception) -> str:
+def describe_redis_error(error: Exception) -> str:
     """Format a Redis error for logging as its type and first line, which contains no stored
     data.
     """

@@ -20,7 +20,11 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.server import bounds
-from tallystick.server.ratelimit.redis_address import RedisAddress, fault_words, redis_faults
+from tallystick.server.ratelimit.redis_address import (
+    RedisAddress,
+    describe_redis_error,
+    redis_error_types,
+)
 
 LEASE_S: Final = 0.1
 """Lifetime of a slice, so that an idle server does not hold on to unused quota."""
@@ -58,7 +62,7 @@ class _Slice:
     """The time until which the quota is treated as exhausted."""
 
 
-class Leases:
+class QuotaLeases:
     """The quota slices leased by this server, for up to `keys_max` keys. The least recently used
     key is evicted first.
     """
@@ -123,14 +127,14 @@ class RedisCounter:
             connection_pool=self._redis.connection_pool,
             key_prefix=f"tallystick-limits:{about}",
         )
-        self._faults = redis_faults()
+        self._faults = redis_error_types()
         self._there = False
         self._away = Event()
         self._away.set()
         Thread(target=self._wait_for_it, name="shared-limits", daemon=True).start()
 
     @property
-    def is_there(self) -> bool:
+    def is_available(self) -> bool:
         """Whether the most recent Redis operation succeeded."""
         return self._there
 
@@ -153,7 +157,7 @@ class RedisCounter:
                 self._windows.acquire_entry(TRIAL, 1, 1, 1)
             except self._faults as error:
                 if not told:
-                    log.warning("limits are counted here alone", why=fault_words(error))
+                    log.warning("limits are counted here alone", why=describe_redis_error(error))
                 told = True
                 time.sleep(AGAIN_S)
                 continue

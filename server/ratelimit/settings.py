@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.ratelimit.quotas import RequestRules
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.redis_quotas import Leases, RedisCounter, sharing_gauge
+from tallystick.server.ratelimit.redis_quotas import QuotaLeases, RedisCounter, sharing_gauge
 
 PER_S_MAX: Final = 1_000_000
 
@@ -44,7 +44,7 @@ def limits_of(
     name is accepted. `registry` receives the gauge that reports whether limits are shared. Raises
     `OperationalError` naming the invalid setting.
     """
-    routes = routes_in(settings.route_requests_per_s)
+    routes = parse_route_limits(settings.route_requests_per_s)
     if known and (strange := sorted(routes.keys() - set(known))):
         raise OperationalError(
             f"route_requests_per_s: unknown route {strange[0]!r}; the routes are "
@@ -58,8 +58,8 @@ def limits_of(
     except OperationalError as error:
         raise OperationalError(f"limits_store: {error}") from None
     if registry is not None:
-        sharing_gauge(registry).set_function(lambda: counter.is_there)
-    return Limits(rules, Leases(counter, time.monotonic))
+        sharing_gauge(registry).set_function(lambda: counter.is_available)
+    return Limits(rules, QuotaLeases(counter, time.monotonic))
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +69,10 @@ class Limits:
     """
 
     rules: RequestRules
-    leases: Leases | None
+    leases: QuotaLeases | None
 
 
-def routes_in(text: str) -> Mapping[str, int]:
+def parse_route_limits(text: str) -> Mapping[str, int]:
     """Parse per-route rate limits such as `statement=5, history=100`."""
     found: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):

@@ -16,17 +16,17 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.tables import LASTING, Number
+from tallystick.services.books.tables import PERMANENT_METADATA, Number
 
 PROOF_EVERY_MS: Final = 12 * 3_600_000
 """Half of the maximum gap between two proofs, so that one can be missed."""
 DUE_MAX: Final = 100
-"""Maximum number of accounts that `due` returns per call."""
-WANTING_MAX: Final = 10_000
+"""Maximum number of accounts that `accounts_due_for_proof` returns per call."""
+PROOF_ACCOUNTS_MAX: Final = 10_000
 """Maximum number of accounts for which proofs are stored. Each takes about 4 MB a year."""
 ACCOUNT_PROOFS: Final = Table(
     "account_proofs",
-    LASTING,
+    PERMANENT_METADATA,
     Column("account", LargeBinary, primary_key=True),
     Column("height", Number, primary_key=True, autoincrement=False),
     Column("time_ms", Number, nullable=False),
@@ -39,7 +39,7 @@ opt-in.
 RECORD: Final = Codec(ProvenRecord, bounds.RECEIPT_BYTES_MAX)
 
 
-def want_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
+def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
     """Start collecting proofs for this account.
 
     Raises `Refused(QUOTA_SPENT)` if the maximum number of accounts has been reached.
@@ -48,15 +48,15 @@ def want_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
     wanting = list(connection.scalars(select(table.account).where(table.height == 0)))
     if account in wanting:
         return
-    if len(wanting) >= WANTING_MAX:
+    if len(wanting) >= PROOF_ACCOUNTS_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
-            f"Proofs are already collected for the maximum of {WANTING_MAX} accounts.",
+            f"Proofs are already collected for the maximum of {PROOF_ACCOUNTS_MAX} accounts.",
         )
     connection.execute(insert(ACCOUNT_PROOFS).values(account=account, height=0, time_ms=now_ms))
 
 
-def due(connection: Connection, now_ms: int) -> list[bytes]:
+def accounts_due_for_proof(connection: Connection, now_ms: int) -> list[bytes]:
     """Return the opted-in accounts whose latest proof is at least `PROOF_EVERY_MS` old, oldest
     first.
     """
@@ -78,7 +78,7 @@ def due(connection: Connection, now_ms: int) -> list[bytes]:
     return list(rows)
 
 
-def keep_proof(connection: Connection, record: ProvenRecord) -> None:
+def store_proof(connection: Connection, record: ProvenRecord) -> None:
     """Store a verified account proof. Do nothing if one already exists for this account and
     height.
     """

@@ -24,7 +24,7 @@ from tallystick.services.personal_data.identifiers import USER
 from tallystick.services.personal_data.payee_directory import PAYEES
 from tallystick.services.personal_data.person_keys import ID_BYTES, batched
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
-from tallystick.services.personal_data.record_kinds import Kind, Record, Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Record
 from tallystick.services.personal_data.vault import Vault
 
 _COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
@@ -53,22 +53,22 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     notes.conceal_plain_authors(connection, vault)
 
 
-def _is_user(somebody: Somebody) -> bool:
+def _is_user(somebody: DataSubject) -> bool:
     return any(mark.startswith(USER) for mark in somebody.marks)
 
 
-def _by(column: Column[Any], somebody: Somebody) -> ColumnElement[bool]:
+def _by(column: Column[Any], somebody: DataSubject) -> ColumnElement[bool]:
     id_in_hex = func.substr(column, func.length(column) - (2 * ID_BYTES - 1))
     return id_in_hex.in_([each.hex() for each in somebody.ids])
 
 
-def _note_rows(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Row[Any]]:
+def _note_rows(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Row[Any]]:
     own = tuple(map(pseudonym, somebody.ids))
     for rows in batched(connection.execute(select(NOTES)).all()):
         yield from (row for row, note in notes.opened(vault, rows) if note.author.endswith(own))
 
 
-def _about(connection: Connection, vault: Vault, somebody: Somebody) -> list[Record]:
+def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> list[Record]:
     if not _is_user(somebody):
         return []
     actions = [(row.written_ms, "wrote a note") for row in _note_rows(connection, vault, somebody)]
@@ -78,7 +78,7 @@ def _about(connection: Connection, vault: Vault, somebody: Somebody) -> list[Rec
     return [Record(when_ms, {"action": action}) for when_ms, action in sorted(actions)]
 
 
-def _erase(connection: Connection, somebody: Somebody) -> int:
+def _erase(connection: Connection, somebody: DataSubject) -> int:
     if somebody.marks and not _is_user(somebody):
         return 0
     return sum(
@@ -89,7 +89,7 @@ def _erase(connection: Connection, somebody: Somebody) -> int:
     )
 
 
-def _shared(connection: Connection, vault: Vault, somebody: Somebody, held: Somebody) -> int:
+def _shared(connection: Connection, vault: Vault, somebody: DataSubject, held: DataSubject) -> int:
     if not _is_user(somebody):
         return 0
     ids, accounts = set(held.ids), set(held.accounts)

@@ -40,7 +40,7 @@ class BooksPlan:
     name: str = NAME
 
 
-def found_books(plan: BooksPlan) -> dict[str, object]:
+def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     """Create the service's folder, and return the `books` entry for network.json that wallets
     use.
     """
@@ -54,9 +54,9 @@ def found_books(plan: BooksPlan) -> dict[str, object]:
     pin = make_identity(plan.name, keys / "tls.key", keys / "tls.crt", _hosts(plan.host))
     text = _FILE.format(
         name=plan.name,
-        network=_seen_from(plan.folder, plan.network),
-        token=_seen_from(plan.folder, plan.token),
-        jwks=_seen_from(plan.folder, plan.jwks),
+        network=_relative_to(plan.folder, plan.network),
+        token=_relative_to(plan.folder, plan.token),
+        jwks=_relative_to(plan.folder, plan.jwks),
         host=plan.host,
         port=plan.port,
     )
@@ -66,7 +66,7 @@ def found_books(plan: BooksPlan) -> dict[str, object]:
         "name": plan.name,
         "url": f"https://{host}:{plan.port}",
         "tls_key_hash": pin.hex(),
-        "certificate": _seen_from(plan.network.parent, keys / "tls.crt"),
+        "certificate": _relative_to(plan.network.parent, keys / "tls.crt"),
     }
 
 
@@ -75,5 +75,5 @@ def _hosts(host: str) -> tuple[str, ...]:
     return usual if host in usual else (*usual, host)
 
 
-def _seen_from(folder: Path, path: Path) -> str:
+def _relative_to(folder: Path, path: Path) -> str:
     return os.path.relpath(path.resolve(), folder.resolve())

@@ -1,6 +1,6 @@
 """Verified blocks, as the books service consumes them.
 
-Code that receives a `Block` or a `CheckedRun` does not need to verify it again.
+Code that receives a `Block` or a `VerifiedRange` does not need to verify it again.
 """
 
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ class Block:
 
 
 @dataclass(frozen=True, slots=True)
-class CheckedRun:
+class VerifiedRange:
     """A verified range of blocks that is ready to be stored."""
 
     data: bytes

@@ -10,7 +10,7 @@ from typing import Final, Literal
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.settings import PER_S_MAX, routes_in
+from tallystick.server.ratelimit.settings import PER_S_MAX, parse_route_limits
 from tallystick.services.books.time_zones import zone_of
 
 LogLevel = Literal["debug", "info", "warning", "error"]
@@ -129,7 +129,7 @@ def _validation_errors(config: BooksConfig) -> list[str]:
         except OperationalError as error:
             errors.append(f"{name}: {error}")
     try:
-        routes_in(config.route_requests_per_s)
+        parse_route_limits(config.route_requests_per_s)
     except OperationalError as error:
         errors.append(str(error))
     try:

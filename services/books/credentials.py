@@ -5,19 +5,19 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry
 
 from tallystick.common.clock import unix_ms
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.services.books.config import BooksConfig
 
 
 def credentials_of(
     config: BooksConfig, source: Path, chain: int, registry: CollectorRegistry
-) -> Credentials:
+) -> CredentialStore:
     """Load the authentication files named in the configuration at `source`.
 
     `chain` is the audience that tokens must have. Raises `OperationalError` naming any file that
     cannot be used.
     """
-    return Credentials(
+    return CredentialStore(
         config.jwks,
         config.principals,
         str(chain),

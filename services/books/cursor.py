@@ -43,7 +43,7 @@ def place_at(position: int) -> Place:
     return Place(position >> INDEX_BITS, position & ((1 << INDEX_BITS) - 1))
 
 
-def place_from(text: str) -> Place:
+def parse_place(text: str) -> Place:
     """Parse a position sent by a client. Raises `Refused(BAD_REQUEST)` if it is malformed."""
     found = _TEXT.fullmatch(text)
     height, index = (int(found[1]), int(found[2])) if found else (HEIGHT_MAX + 1, 0)
@@ -55,11 +55,11 @@ def place_from(text: str) -> Place:
     return Place(height, index)
 
 
-def first_of(height: int) -> int:
+def first_position_in(height: int) -> int:
     """Return the lowest position in a block."""
     return height << INDEX_BITS
 
 
-def last_of(height: int) -> int:
+def last_position_in(height: int) -> int:
     """Return the highest possible position in a block."""
     return ((height + 1) << INDEX_BITS) - 1

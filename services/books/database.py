@@ -58,13 +58,13 @@ LOG_WAIT_MS: Final = 1_000
 """How long the writer waits for readers. The log keeps growing until a longer query ends."""
 SWEPT: Final = 1
 """SQLite `user_version` that marks a file as free of deleted plaintext."""
-SWEEP_TOLD: Final = 100_000_000
+SWEEP_LOG_BYTES: Final = 100_000_000
 """File size in bytes above which the duration of the sweep is logged."""
 IDLE_MS: Final = 60_000
 """Idle time after which PostgreSQL aborts the transaction of a stalled process."""
 OVERLAPS_MAX: Final = 8
 """Maximum number of attempts at a durable write that conflicts with concurrent writes."""
-OWN_S: Final = 1.0
+READ_PRIMARY_S: Final = 1.0
 """How long reads go to the primary after a user's write, which a replica may not have yet."""
 RENEW_S: Final = 30
 """Maximum age of a connection, so that readers move off a replica that has been promoted."""
@@ -72,11 +72,13 @@ RENEW_S: Final = 30
 
 AGAIN_S: Final = 1.0
 """Interval between connection attempts while the database is down at startup."""
-TELL_S: Final = 30.0
+WAIT_LOG_INTERVAL_S: Final = 30.0
 """Interval between log messages while waiting for the database."""
 
 
-NOT_BEGUN: Final = "the books database has not been initialized; run `tallystick books run` first"
+NOT_INITIALIZED: Final = (
+    "the books database has not been initialized; run `tallystick books run` first"
+)
 
 
 class Unreachable(OperationalError):
@@ -146,7 +148,7 @@ _POSTGRES: Final = ("postgresql://", "postgres://")
 
 
 @contextmanager
-def _worded(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None]:
+def _translate_errors(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None]:
     """Translate database failures into `OperationalError`, and unstorable text into `Refused`.
 
     Programming errors propagate unchanged.
@@ -162,7 +164,7 @@ def _worded(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None
         raise (Unreachable if sentence == UNREACHABLE else OperationalError)(sentence) from None
 
 
-async def write_once_up(
+async def write_when_reachable(
     database: Database,
     work: Callable[Concatenate[Connection, P], T],
     *args: P.args,
@@ -177,7 +179,7 @@ async def write_once_up(
         try:
             return await database.write(work, *args, **kwargs)
         except Unreachable as error:
-            if time.monotonic() - told_s > TELL_S:
+            if time.monotonic() - told_s > WAIT_LOG_INTERVAL_S:
                 told_s = time.monotonic()
                 _log.warning("waiting for the database", why=str(error))
             await asyncio.sleep(AGAIN_S)
@@ -231,8 +233,8 @@ class SqliteDatabase:
             if not self._is_there:  # SQLite would create the file, possibly with the wrong owner
                 self._is_there = self.path.exists() and self.path.stat().st_size > 0
                 if not self._is_there:
-                    raise OperationalError(NOT_BEGUN)
-            with _worded(sqlite_error_message), self._reading.begin() as connection:
+                    raise OperationalError(NOT_INITIALIZED)
+            with _translate_errors(sqlite_error_message), self._reading.begin() as connection:
                 return work(connection, *args, **kwargs)
 
         return await asyncio.get_running_loop().run_in_executor(self._readers, run)
@@ -249,7 +251,7 @@ class SqliteDatabase:
 
     async def _write(self, synchronous: str, work: Callable[[Connection], T]) -> T:
         def run() -> T:
-            with _worded(sqlite_error_message), self._writing.connect() as connection:
+            with _translate_errors(sqlite_error_message), self._writing.connect() as connection:
                 driver: Any = connection.connection.driver_connection
                 driver.execute(f"PRAGMA synchronous={synchronous}")
                 with connection.begin():
@@ -288,7 +290,7 @@ class SqliteDatabase:
         """
 
         def run() -> None:
-            with _worded(sqlite_error_message), self._writing.connect() as connection:
+            with _translate_errors(sqlite_error_message), self._writing.connect() as connection:
                 driver: Any = connection.connection.driver_connection
                 if driver.execute("PRAGMA user_version").fetchone()[0] >= SWEPT:
                     return
@@ -296,7 +298,7 @@ class SqliteDatabase:
                 driver.execute("VACUUM")
                 driver.execute("PRAGMA wal_checkpoint(TRUNCATE)")
                 driver.execute(f"PRAGMA user_version={SWEPT}")
-                if size > SWEEP_TOLD:
+                if size > SWEEP_LOG_BYTES:
                     seconds = round(time.monotonic() - began_s)
                     _log.info(
                         "completed a one-time rewrite of the database file",
@@ -337,8 +339,8 @@ class PostgresDatabase:
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        with _worded(postgres_error_message):
-            own = time.monotonic() - self._kept_s < OWN_S
+        with _translate_errors(postgres_error_message):
+            own = time.monotonic() - self._kept_s < READ_PRIMARY_S
             *others, last = reversed(self._reading) if own else self._reading
             for engine in others:
                 try:
@@ -353,7 +355,7 @@ class PostgresDatabase:
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        with _worded(postgres_error_message):
+        with _translate_errors(postgres_error_message):
             return await _run(self._writing, lambda connection: work(connection, *args, **kwargs))
 
     async def keep(
@@ -363,7 +365,7 @@ class PostgresDatabase:
             connection.execute(text("SET LOCAL synchronous_commit = on"))
             return work(connection, *args, **kwargs)
 
-        with _worded(postgres_error_message):
+        with _translate_errors(postgres_error_message):
             for left in reversed(range(OVERLAPS_MAX)):
                 try:
                     done = await _run(self._writing, durable)

@@ -16,8 +16,8 @@ from tallystick.common.background_tasks import in_background
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database import Database
-from tallystick.services.books.historical_proofs.worker import keep_proving
-from tallystick.services.books.http_server import BooksServer, server_of
+from tallystick.services.books.historical_proofs.worker import run_proof_jobs
+from tallystick.services.books.http_server import BooksServer, build_books_server
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import AGAIN_S
 from tallystick.services.books.sync.block_follower import follow
@@ -37,7 +37,7 @@ class RunningBooks:
     proving: asyncio.Task[None]
     stopping: asyncio.Event
 
-    async def come_to(self, height: int) -> None:
+    async def wait_for_height(self, height: int) -> None:
         """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
         asked = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
         ends_s = time.monotonic() + LAG_S_MAX
@@ -59,8 +59,8 @@ async def start_books(source: Path) -> RunningBooks:
     """Start the books service configured by the books.toml file at `source`."""
     config = load_config(source)
     database, stopping = open_books(config, source), asyncio.Event()
-    server = await server_of(config, source, database)
+    server = await build_books_server(config, source, database)
     await server.start()
     following = in_background(follow(config, database, stopping), "books")
-    proving = in_background(keep_proving(source, database), "proofs of the past")
+    proving = in_background(run_proof_jobs(source, database), "proofs of the past")
     return RunningBooks(server, database, following, proving, stopping)

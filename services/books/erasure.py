@@ -15,21 +15,21 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries.account_history import balances, history
-from tallystick.services.books.queries.filters import Wanted
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Balance, Line
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import ANYBODY
-from tallystick.services.personal_data.record_kinds import After, Kind, Record, Somebody
+from tallystick.services.personal_data.record_kinds import After, DataSubject, Kind, Record
 from tallystick.services.personal_data.retention import kept_until
 from tallystick.services.personal_data.tables import count_shared, log_erased
-from tallystick.services.personal_data.vault import REMEMBERED_S, PersonId, Vault
+from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
 
 
 @dataclass(frozen=True, slots=True)
-class KnownAccount:
+class SubjectAccount:
     """The balances and latest payment of one of a data subject's accounts."""
 
     account: bytes
@@ -39,11 +39,11 @@ class KnownAccount:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class SubjectData:
     """All data stored about one data subject."""
 
-    somebody: Somebody
-    accounts: tuple[KnownAccount, ...]
+    somebody: DataSubject
+    accounts: tuple[SubjectAccount, ...]
     records: Mapping[str, Sequence[Record]]
     """The person's records, by kind."""
     hold: tuple[str, int] | None
@@ -85,27 +85,27 @@ class Known:
         return found
 
 
-async def known_about(books: Books, kinds: Sequence[Kind], person: PersonId) -> Known:
+async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) -> SubjectData:
     """Read all data about a person from one consistent snapshot."""
     vault = books.keys
-    somebody = Somebody(*await asyncio.to_thread(vault.same, person))
+    somebody = DataSubject(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
 
-    def read(look: Look) -> Known:
+    def read(look: ReadSnapshot) -> SubjectData:
         records = {kind.name: tuple(kind.about(look.connection, vault, somebody)) for kind in kinds}
         accounts = tuple(_account(look, account) for account in somebody.accounts)
         protected = count_protected(look.connection, vault, kinds, somebody)
-        return Known(somebody, accounts, records, hold, protected)
+        return SubjectData(somebody, accounts, records, hold, protected)
 
     return await books.ask(read)
 
 
 def count_protected(
-    connection: Connection, vault: Vault, kinds: Sequence[Kind], somebody: Somebody
+    connection: Connection, vault: Vault, kinds: Sequence[Kind], somebody: DataSubject
 ) -> int:
     """Count the person's records that are shared with other people who are under a legal hold."""
     ids, marks = vault.all_held()
-    held = Somebody(
+    held = DataSubject(
         tuple(each for each in ids if each not in somebody.ids),
         tuple(each for each in marks if each not in somebody.marks),
     )
@@ -120,22 +120,22 @@ def _protected_message(count: int) -> str:
     return f"{records} shared with another person who is under a legal hold"
 
 
-def _account(look: Look, account: bytes) -> KnownAccount:
+def _account(look: ReadSnapshot, account: bytes) -> SubjectAccount:
     try:
-        newest = history(look, EVERYTHING, account, Wanted(limit=1)).lines
+        newest = history(look, EVERYTHING, account, PaymentQuery(limit=1)).lines
         held = balances(look, EVERYTHING, account)
     except Refused as refused:
         if refused.reason is not RejectReason.NOT_FOUND:
             raise
         # the account was entered by a user but does not exist on the ledger
-        return KnownAccount(account, (), None)
-    return KnownAccount(account, held, newest[0] if newest else None)
+        return SubjectAccount(account, (), None)
+    return SubjectAccount(account, held, newest[0] if newest else None)
 
 
 async def payments_of(books: Books, account: bytes) -> list[Line]:
     """Return all payments of an account, oldest first."""
     lines: list[Line] = []
-    wanted: Wanted | None = Wanted(newest_first=False, limit=200)
+    wanted: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
     while wanted is not None:
         page = await books.ask(history, EVERYTHING, account, wanted)
         lines += page.lines
@@ -144,9 +144,9 @@ async def payments_of(books: Books, account: bytes) -> list[Line]:
 
 
 async def erase(
-    books: Books, kinds: Sequence[Kind], somebody: Somebody, wait_s: float = REMEMBERED_S
+    books: Books, kinds: Sequence[Kind], somebody: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
-    """Erase a person. The caller checks balances and the retention period (`Known.obstacles`).
+    """Erase a person. The caller checks balances and the retention period (`SubjectData.obstacles`).
 
     Args:
         books: The store and its vault.
@@ -196,7 +196,7 @@ class ScrubFailed(OperationalError):
 
 
 def delete_records(
-    connection: Connection, kinds: Sequence[Kind], somebody: Somebody
+    connection: Connection, kinds: Sequence[Kind], somebody: DataSubject
 ) -> dict[str, int]:
     """Delete a person's records and log the erasure in the store. Return the count for each
     kind.
@@ -215,7 +215,7 @@ async def destroy_keys(
     """
     vault = books.keys
     if (anybody := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
-        await books.database.keep(delete_records, kinds, Somebody((anybody,), ()))
+        await books.database.keep(delete_records, kinds, DataSubject((anybody,), ()))
         await asyncio.to_thread(vault.destroy, [anybody])
     await asyncio.to_thread(vault.renew_secrets)
     await asyncio.sleep(wait_s)

@@ -6,23 +6,27 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.fraud_views import Verdict
-from tallystick.services.books.queries.fraud_alerts import notice_at
+from tallystick.services.books.queries.fraud_alerts import require_fraud_alert
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.fraud_dispositions import Said, house_of, say
+from tallystick.services.books.store.fraud_dispositions import (
+    DispositionRecord,
+    institution_of,
+    store_disposition,
+)
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.authors import conceal
 
 
-def may_judge(viewer: Viewer, *, compliance: bool) -> bool:
+def may_record_disposition(viewer: Viewer, *, compliance: bool) -> bool:
     """Return whether the caller may record fraud dispositions for a bank or for the supervisor.
 
     `compliance` is whether their token has that scope. No read scope implies it, because models are
     trained on dispositions.
     """
-    return compliance and house_of(viewer) is not None
+    return compliance and institution_of(viewer) is not None
 
 
-async def give_verdict(
+async def record_disposition(
     books: Books, viewer: Viewer, place: Place, now_ms: int, *, is_fraud: bool, compliance: bool
 ) -> Verdict:
     """Record and return a disposition on behalf of the viewer's institution.
@@ -30,16 +34,16 @@ async def give_verdict(
     Raises `Refused(FORBIDDEN)` if the viewer lacks permission, and `Refused(NOT_FOUND)` if the
     payment has no fraud alert that they may see.
     """
-    house = house_of(viewer)
-    if house is None or not may_judge(viewer, compliance=compliance):
+    house = institution_of(viewer)
+    if house is None or not may_record_disposition(viewer, compliance=compliance):
         raise Refused(
             RejectReason.FORBIDDEN,
             "Recording a verdict requires the scope compliance, together with read:own or "
             "read:all.",
         )
-    notice = await books.ask(notice_at, viewer, place)
+    notice = await books.ask(require_fraud_alert, viewer, place)
     author = viewer.name.partition(":")[2] or viewer.name
-    said = Said(notice.payment.place.position, house, is_fraud)
+    said = DispositionRecord(notice.payment.place.position, house, is_fraud)
     stored = await asyncio.to_thread(conceal, books.keys, author)
-    await books.database.keep(say, said, stored, now_ms)
+    await books.database.keep(store_disposition, said, stored, now_ms)
     return Verdict(is_fraud, author, now_ms)

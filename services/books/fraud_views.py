@@ -20,7 +20,7 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
-class Notice:
+class FraudAlertView:
     """A fraud alert: a model's score for a payment, and the dispositions recorded for it."""
 
     payment: KnownPayment
@@ -53,7 +53,7 @@ class Notice:
 
 
 @dataclass(frozen=True, slots=True)
-class Scoring:
+class FraudServiceStatus:
     """The status of the fraud service."""
 
     health: Health

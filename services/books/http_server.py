@@ -20,7 +20,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.http.expiry_monitor import expiring_clients, watch_expiring
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
-from tallystick.server.http.middleware import Front
+from tallystick.server.http.middleware import MiddlewareParts
 from tallystick.server.http.request_ids import current
 from tallystick.server.http.version import release
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, expiry_of
@@ -29,17 +29,17 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.app import AGAIN, HANDLERS, VOICE, make_books_app
-from tallystick.services.books.api.block_waiters import Watch
-from tallystick.services.books.api.dependencies import BooksParts
+from tallystick.services.books.api.block_waiters import BlockWatcher
+from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
-from tallystick.services.books.cache.factory import open_memory
+from tallystick.services.books.cache.factory import open_query_cache
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.credentials import credentials_of
-from tallystick.services.books.database import Database, write_once_up
+from tallystick.services.books.database import Database, write_when_reachable
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.key_reconciliation import check_at_startup, prepare
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
@@ -51,7 +51,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
-from tallystick.wallet.verification.payee_credentials import Remembered
+from tallystick.wallet.verification.payee_credentials import RootKeyCache
 
 
 def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
@@ -86,7 +86,7 @@ class BooksServer:
         self.vault.close()
 
 
-async def server_of(config: BooksConfig, source: Path, database: Database) -> BooksServer:
+async def build_books_server(config: BooksConfig, source: Path, database: Database) -> BooksServer:
     """Build the server from the configuration loaded from `source`.
 
     Raises `OperationalError` naming any file that cannot be used.
@@ -97,7 +97,7 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
         raise OperationalError(f"{source}: network: {error}") from None
     genesis = network.genesis
     vault = open_vault(config, source)
-    await write_once_up(database, begin_books, genesis)
+    await write_when_reachable(database, initialize_books, genesis)
     await prepare(Books(database, genesis, vault=vault))
     await check_at_startup(Books(database, genesis, vault=vault))
     await database.sweep()
@@ -107,20 +107,22 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
     credentials = credentials_of(config, source, chain, registry)
     context = credentials.context(config.tls_certificate, config.tls_key)
     secret = await asyncio.to_thread(config.tls_key.read_bytes)
-    memory = open_memory(config.cache, config.cache_mb, source.parent, secret, genesis, registry)
+    memory = open_query_cache(
+        config.cache, config.cache_mb, source.parent, secret, genesis, registry
+    )
     books = Books(database, genesis, memory, vault)
     limited = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = limits_of(config, source.parent, chain, limited, registry)
-    front = Front(
+    front = MiddlewareParts(
         credentials.gate(config.metrics_open),
         Quotas(config.requests_per_s, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases),
         RequestMeters(registry),
         credentials,
         VOICE,
     )
-    parts = BooksParts(
+    parts = BooksDependencies(
         books=books,
-        watch=Watch(books),
+        watch=BlockWatcher(books),
         name=config.name,
         zone=zone_of(config.time_zone),
         registry=registry,
@@ -134,18 +136,18 @@ async def server_of(config: BooksConfig, source: Path, database: Database) -> Bo
     tokens, issuers = credentials.tokens, None
     if tokens is not None:
         issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, unix_ms)
-    pays = Payments(network)
+    pays = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
     server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
 
 
 @dataclass(frozen=True, slots=True)
-class Payments:
+class PaymentSubmitter:
     """Submits transactions that users sign in the web pages to any available node."""
 
     network: NetworkFile
-    root_keys: Remembered = field(default_factory=dict)
+    root_keys: RootKeyCache = field(default_factory=dict)
 
     async def check_badge(self, badge: Badge, token: str) -> None:
         """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""

@@ -23,17 +23,25 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books import erasure
 from tallystick.services.books.authorship import conceal_plain_authors
 from tallystick.services.books.personal_records import KINDS
-from tallystick.services.books.projection.table_generations import begin_books, standing
+from tallystick.services.books.projection.table_generations import (
+    generation_state,
+    initialize_books,
+)
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.encryption import people_in
+from tallystick.services.books.store.encryption import decode_people
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about, end_alarm, raise_alarm
+from tallystick.services.books.sync.alerts import (
+    BooksAlertKind,
+    open_alerts_of_kind,
+    raise_alert,
+    resolve_alert,
+)
 from tallystick.services.personal_data import person_keys, tables
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.person_keys import STORES, batched
-from tallystick.services.personal_data.record_kinds import Kind, Somebody
-from tallystick.services.personal_data.vault import REMEMBERED_S, PersonId, Vault
+from tallystick.services.personal_data.record_kinds import DataSubject, Kind
+from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 SEARCHABLE: Final = (*KINDS, PAYEE_RECORDS)
 """The kinds of records that have search tokens."""
@@ -42,7 +50,7 @@ _log = structlog.get_logger("tallystick.books")
 
 
 @dataclass(frozen=True, slots=True)
-class Differences:
+class KeyStoreDifferences:
     """The inconsistencies between a store and its key database."""
 
     unfinished: frozenset[PersonId]
@@ -77,7 +85,7 @@ class Differences:
 
 
 @dataclass(frozen=True, slots=True)
-class Repaired:
+class RepairResult:
     """The result of a repair."""
 
     records: int
@@ -92,7 +100,7 @@ async def prepare(books: Books) -> None:
     """Create or migrate the tables of the store and of the key database, and pair the two."""
 
     def run(connection: Connection) -> None:
-        begin_books(connection, books.genesis)
+        initialize_books(connection, books.genesis)
         migrate(connection, books.keys)
         tables.bind(connection, books.keys)
         conceal_plain_authors(connection, books.keys)
@@ -127,7 +135,7 @@ async def _check(books: Books) -> list[str]:
     return list(messages.values())
 
 
-async def compare(books: Books) -> Differences:
+async def compare(books: Books) -> KeyStoreDifferences:
     """Compare the store with the key database. Safe while other processes write."""
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
@@ -141,7 +149,7 @@ async def compare(books: Books) -> Differences:
         STORES.c.fingerprint == vault.mark_cipher.fingerprint
     )
     replaces = await asyncio.to_thread(vault.keys.read, lambda keys: keys.scalar(flag))
-    return Differences(
+    return KeyStoreDifferences(
         frozenset((logged ^ applied) | surviving | (keyless & logged)),
         frozenset(keyless - logged - applied),
         bool(replaces),
@@ -153,8 +161,8 @@ async def repair(
     kinds: Sequence[Kind],
     *,
     discard_unreadable: bool = False,
-    wait_s: float = REMEMBERED_S,
-) -> Repaired:
+    wait_s: float = KEY_CACHE_S,
+) -> RepairResult:
     """Complete every logged erasure in both databases, and rebuild all search tokens.
 
     Args:
@@ -176,7 +184,7 @@ async def repair(
     records = 0
     for some in batched(doomed):
         marks = tuple(mark for id_ in some for mark in accounts.get(id_, ()))
-        for whose in dict.fromkeys([Somebody(tuple(some), marks), Somebody(tuple(some), ())]):
+        for whose in dict.fromkeys([DataSubject(tuple(some), marks), DataSubject(tuple(some), ())]):
             gone = await books.database.keep(erasure.delete_records, kinds, whose)
             records += sum(gone.values())
     keys = 0
@@ -186,7 +194,7 @@ async def repair(
         await erasure.rebuild_tokens(books, kinds)
     accepted = update(STORES).values(replaces_another=False)
     await asyncio.to_thread(vault.keys.write, lambda connection: connection.execute(accepted))
-    return Repaired(records, keys, await _check(books))
+    return RepairResult(records, keys, await _check(books))
 
 
 def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
@@ -199,16 +207,16 @@ def _referenced_ids(connection: Connection) -> set[PersonId]:
     ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
     for table in (REFERENCES, NOTES, WEBHOOKS):
         for people in connection.scalars(select(table.c.people).distinct()):
-            ids.update(people_in(people))
+            ids.update(decode_people(people))
     return ids
 
 
 def _update_alerts(connection: Connection, messages: dict[str, str], now_ms: int) -> None:
-    for about, message in alarms_about(connection, AlarmKind.PEOPLE_KEYS).items():
+    for about, message in open_alerts_of_kind(connection, BooksAlertKind.PEOPLE_KEYS).items():
         if messages.get(about) != message:
-            end_alarm(connection, AlarmKind.PEOPLE_KEYS, about, now_ms)
+            resolve_alert(connection, BooksAlertKind.PEOPLE_KEYS, about, now_ms)
     if messages:
-        current = standing(connection)
+        current = generation_state(connection)
         height = 0 if current is None else current.height
         for about, message in messages.items():
-            raise_alarm(connection, AlarmKind.PEOPLE_KEYS, about, height, message, now_ms)
+            raise_alert(connection, BooksAlertKind.PEOPLE_KEYS, about, height, message, now_ms)

@@ -4,7 +4,7 @@ from sqlalchemy import Connection, inspect, select
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
-from tallystick.services.books.database import NOT_BEGUN
+from tallystick.services.books.database import NOT_INITIALIZED
 from tallystick.services.books.tables import GENERATIONS
 
 
@@ -20,7 +20,7 @@ def check_network(connection: Connection, genesis: Genesis) -> None:
     if inspect(connection).has_table(GENERATIONS.name):
         stored = connection.execute(select(GENERATIONS.c.genesis).limit(1)).scalar()
     if stored is None:
-        raise OperationalError(NOT_BEGUN)
+        raise OperationalError(NOT_INITIALIZED)
     if stored != genesis_hash(genesis):
         raise WrongNetwork(
             "this database belongs to another network. Configure a different database, or use "

@@ -17,11 +17,11 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.services.books.tables import LASTING, Number
+from tallystick.services.books.tables import PERMANENT_METADATA, Number
 
 _STATES: Final = Table(
     "node_states",
-    LASTING,
+    PERMANENT_METADATA,
     Column("name", String(64), primary_key=True),
     Column("node", Integer),
     Column("answers", Boolean, nullable=False),
@@ -55,7 +55,7 @@ class NodeState:
     """Why the node is unreachable or has halted. Empty if it is healthy."""
 
 
-def note_states(connection: Connection, found: Sequence[NodeState]) -> None:
+def store_node_states(connection: Connection, found: Sequence[NodeState]) -> None:
     """Store the results of one polling round, and delete nodes that are no longer in
     network.json.
     """

@@ -14,19 +14,19 @@ from sqlalchemy import Connection, column, select, table
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.queries.name_lookup import people_of
+from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.books.queries.payee_names import named
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Party
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
-from tallystick.services.personal_data.payee_directory import Added, Entry, Wrong
-from tallystick.services.personal_data.payee_entry import Payee, payee_of, reading_of
+from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry, PayeeConflict
+from tallystick.services.personal_data.payee_entry import Payee, parse_payee_query, payee_of
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
-MEANT_MAX: Final = 5
+MATCHES_MAX: Final = 5
 """Maximum number of candidates returned when a text matches several payees."""
 
 _GATEWAY: Final = table("iso_gateway", column("bank"))
@@ -34,7 +34,7 @@ _GATEWAY: Final = table("iso_gateway", column("bank"))
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class DirectoryPayee:
     """A directory entry, with the ledger account and bank that it points to."""
 
     entry: Entry
@@ -42,11 +42,11 @@ class Known:
 
 
 @dataclass(frozen=True, slots=True)
-class Meant:
+class PayeeMatches:
     """The payees that match a search text."""
 
-    payees: tuple[Known, ...]
-    """One payee per matching account, at most `MEANT_MAX`."""
+    payees: tuple[DirectoryPayee, ...]
+    """One payee per matching account, at most `MATCHES_MAX`."""
     fault: str
     """Describes the problem if the text itself is malformed. Empty otherwise."""
 
@@ -62,7 +62,7 @@ def bank_of(viewer: Viewer) -> int:
     return viewer.bank
 
 
-def has_gateway(look: Look, viewer: Viewer) -> bool:
+def has_gateway(look: ReadSnapshot, viewer: Viewer) -> bool:
     """Return whether an ISO 20022 gateway takes accounts from the viewer's directory."""
     return _has_gateway(look.connection, bank_of(viewer))
 
@@ -84,29 +84,29 @@ def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool)
         )
 
 
-def vault_of(books: Books | Look) -> Vault:
+def vault_of(books: Books | ReadSnapshot) -> Vault:
     return present(books.vault, "the payee directory requires a vault, but none is configured")
 
 
 def listed(
-    look: Look, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
-) -> list[Known]:
+    look: ReadSnapshot, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
+) -> list[DirectoryPayee]:
     """Return one page of the payee directory of the viewer's bank."""
     bank, vault = bank_of(viewer), vault_of(look)
     found = payees.listed(look.connection, vault, bank, before=before, limit=limit, ended=ended)
     return _known(look, found)
 
 
-def meant(look: Look, viewer: Viewer, texts: Sequence[str]) -> list[Meant]:
+def match_payees(look: ReadSnapshot, viewer: Viewer, texts: Sequence[str]) -> list[PayeeMatches]:
     """Return the matching payees for each text. The user must choose if a text matches several."""
-    readings = [reading_of(text) for text in texts]
+    readings = [parse_payee_query(text) for text in texts]
     marks = {mark for reading in readings for mark in reading.marks}
     by_mark = payees.find(look.connection, vault_of(look), bank_of(viewer), marks)
     entries = {each.id: each for some in by_mark.values() for each in some}
     known = {each.entry.id: each for each in _known(look, list(entries.values()))}
     return [
-        Meant(
-            _to_choose(
+        PayeeMatches(
+            _candidates(
                 [known[each.id] for mark in reading.marks for each in by_mark.get(mark, ())]
             ),
             reading.fault,
@@ -115,12 +115,12 @@ def meant(look: Look, viewer: Viewer, texts: Sequence[str]) -> list[Meant]:
     ]
 
 
-def _to_choose(found: Sequence[Known]) -> tuple[Known, ...]:
-    """Return one payee per account, limited to `MEANT_MAX`."""
-    return tuple({each.party.account: each for each in reversed(found)}.values())[:MEANT_MAX]
+def _candidates(found: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
+    """Return one payee per account, limited to `MATCHES_MAX`."""
+    return tuple({each.party.account: each for each in reversed(found)}.values())[:MATCHES_MAX]
 
 
-def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
+def resolve_payee(look: ReadSnapshot, viewer: Viewer, text: str) -> Party:
     """Resolve an account id, or a name, IBAN or number in the bank's directory, to exactly one
     payee.
 
@@ -132,7 +132,7 @@ def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
     except Refused:
         if not has_directory:
             raise
-        (found,) = meant(look, viewer, [text])
+        (found,) = match_payees(look, viewer, [text])
         if len(found.payees) == 1:
             return replace(found.payees[0].party, name=found.payees[0].entry.payee.name)
         if found.payees:
@@ -145,7 +145,7 @@ def one_meant(look: Look, viewer: Viewer, text: str) -> Party:
             found.fault or "is neither an account id (40 hex digits) nor a payee in your directory"
         )
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} {why}.") from None
-    party = people_of(look, [account]).get(account, Party(account, None, ""))
+    party = parties_by_account(look, [account]).get(account, Party(account, None, ""))
     return named(look, viewer, {0: party})[0]
 
 
@@ -158,7 +158,7 @@ async def put(
     replace: bool = False,
     check: bool = False,
     gateway_scope: bool = False,
-) -> Added:
+) -> AddPayeesResult:
     """Validate payees and add them to the directory of the viewer's bank.
 
     Each item has the keys `name`, `account`, `iban`, `bic` and `number`. If any item is invalid,
@@ -166,11 +166,13 @@ async def put(
     """
     bank, vault = bank_of(viewer), vault_of(books)
     read, wrong = _read(typed)
-    exists, shared = await books.ask(_standing, {payee.account for _, payee in read})
+    exists, shared = await books.ask(
+        _existing_and_root_accounts, {payee.account for _, payee in read}
+    )
     for place, payee in read:
         if payee.account not in exists:
             wrong.append(
-                Wrong(
+                PayeeConflict(
                     place,
                     "account",
                     "the account was not found on the ledger; if it was just opened, try "
@@ -182,11 +184,13 @@ async def put(
                 "a payee with only a BIC must use a bank's root account; add the payee's IBAN or "
                 "account number"
             )
-            wrong.append(Wrong(place, "bic", sentence))
+            wrong.append(PayeeConflict(place, "bic", sentence))
     if wrong:
-        return Added(wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.WRONG_MAX])
+        return AddPayeesResult(
+            wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.CONFLICTS_MAX]
+        )
 
-    def work(connection: Connection) -> Added:
+    def work(connection: Connection) -> AddPayeesResult:
         _check_gateway_scope(connection, bank, gateway_scope)
         new = [payee for _, payee in read]
         author = conceal_principal(vault, viewer.name)
@@ -211,28 +215,32 @@ async def remove(
     await books.database.keep(work)
 
 
-def _read(typed: Sequence[Mapping[str, str]]) -> tuple[list[tuple[int, Payee]], list[Wrong]]:
+def _read(
+    typed: Sequence[Mapping[str, str]],
+) -> tuple[list[tuple[int, Payee]], list[PayeeConflict]]:
     """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
     rest.
     """
     found: list[tuple[int, Payee]] = []
-    wrong: list[Wrong] = []
+    wrong: list[PayeeConflict] = []
     for place, each in enumerate(typed):
         try:
             account = parse_account(each["account"])
         except Refused as refused:
-            wrong.append(Wrong(place, "account", refused.detail))
+            wrong.append(PayeeConflict(place, "account", refused.detail))
             continue
         others = {field: each.get(field, "") for field in ("iban", "bic", "number")}
         try:
             found.append((place, payee_of(each["name"], account, **others)))
         except Refused as refused:
             field, sentence = refused.facts["field"], refused.facts["sentence"]
-            wrong.append(Wrong(place, str(field), str(sentence)))
+            wrong.append(PayeeConflict(place, str(field), str(sentence)))
     return found, wrong
 
 
-def _standing(look: Look, named: Collection[bytes]) -> tuple[set[bytes], set[bytes]]:
+def _existing_and_root_accounts(
+    look: ReadSnapshot, named: Collection[bytes]
+) -> tuple[set[bytes], set[bytes]]:
     """Return the accounts that exist, and the subset that are banks' root accounts.
 
     A bank's root account receives payments on behalf of all its customers.
@@ -250,7 +258,7 @@ def _standing(look: Look, named: Collection[bytes]) -> tuple[set[bytes], set[byt
     return {row.account for row in rows}, {row.account for row in rows if row.serial == 0}
 
 
-def _known(look: Look, entries: Sequence[Entry]) -> list[Known]:
-    people = people_of(look, {each.payee.account for each in entries})
+def _known(look: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
+    people = parties_by_account(look, {each.payee.account for each in entries})
     nobody = {each.payee.account: Party(each.payee.account, None, "") for each in entries}
-    return [Known(each, (nobody | dict(people))[each.payee.account]) for each in entries]
+    return [DirectoryPayee(each, (nobody | dict(people))[each.payee.account]) for each in entries]

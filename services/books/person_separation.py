@@ -16,7 +16,7 @@ from tallystick.services.personal_data import payee_directory, person_keys
 from tallystick.services.personal_data.corrections import Part, home_of, marks_in, partition
 from tallystick.services.personal_data.identifiers import NAME, name_mark
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
-from tallystick.services.personal_data.record_kinds import Kind, Separation, Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Separation
 from tallystick.services.personal_data.tables import linked
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -67,8 +67,8 @@ async def separate(
     await _split(books, kinds, somebody, parts, homes)
 
 
-async def _read(books: Books, person: PersonId) -> tuple[Somebody, list[Entry]]:
-    somebody = Somebody(*await asyncio.to_thread(books.keys.same, person))
+async def _read(books: Books, person: PersonId) -> tuple[DataSubject, list[Entry]]:
+    somebody = DataSubject(*await asyncio.to_thread(books.keys.same, person))
 
     def entries(connection: Connection) -> list[Entry]:
         return payee_directory.entries(
@@ -81,7 +81,7 @@ async def _read(books: Books, person: PersonId) -> tuple[Somebody, list[Entry]]:
 def _homes(
     connection: Connection,
     vault: Vault,
-    somebody: Somebody,
+    somebody: DataSubject,
     entries: Sequence[Entry],
     parts: Sequence[Part],
 ) -> dict[Entry, str]:
@@ -116,7 +116,7 @@ def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | N
 async def _split(
     books: Books,
     kinds: Sequence[Kind],
-    somebody: Somebody,
+    somebody: DataSubject,
     parts: Sequence[Part],
     homes: Mapping[Entry, str],
 ) -> None:

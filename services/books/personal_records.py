@@ -9,12 +9,12 @@ from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.encryption import (
     REFERENCE,
     WEBHOOK,
+    decode_people,
+    encode_people,
     note_purpose,
-    people_in,
     reference_purpose,
-    written,
 )
-from tallystick.services.books.store.payment_references import Named, batched
+from tallystick.services.books.store.payment_references import PaymentKey, batched
 from tallystick.services.books.store.tables import DELIVERIES, NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.books.tables import GENERATIONS, tables_of
 from tallystick.services.books.webhooks import subscriptions
@@ -23,18 +23,20 @@ from tallystick.services.personal_data.identifiers import account_mark, folded
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE,
     After,
+    DataSubject,
     Kind,
     Record,
     Separation,
-    Somebody,
 )
 from tallystick.services.personal_data.vault import Vault
 
-TOGETHER: Final = 1_000
+TOKEN_BATCH_ROWS: Final = 1_000
 """Number of rows per batch when search tokens are rebuilt."""
 
 
-def _references_about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+def _references_about(
+    connection: Connection, vault: Vault, somebody: DataSubject
+) -> Iterator[Record]:
     for row in _reference_rows(connection, somebody):
         for (account, id_), text in payment_references.read(vault, [row]).items():
             yield Record(
@@ -43,22 +45,22 @@ def _references_about(connection: Connection, vault: Vault, somebody: Somebody) 
             )
 
 
-def _erase_references(connection: Connection, somebody: Somebody) -> int:
+def _erase_references(connection: Connection, somebody: DataSubject) -> int:
     named = [(row.account, row.id) for row in _reference_rows(connection, somebody)]
     for some in batched(named):
-        connection.execute(delete(REFERENCES).where(payment_references.among(some)))
+        connection.execute(delete(REFERENCES).where(payment_references.matches_payments(some)))
     return len(named)
 
 
-def _reference_rows(connection: Connection, somebody: Somebody) -> Iterator[Row[Any]]:
+def _reference_rows(connection: Connection, somebody: DataSubject) -> Iterator[Row[Any]]:
     """Yield the references of payments that the person sent or received, since either may name
     them.
     """
     own = _own(REFERENCES, somebody)
-    seen: set[Named] = set()
+    seen: set[PaymentKey] = set()
     for where in (
         own,
-        *map(payment_references.among, batched(paid_to(connection, somebody.accounts))),
+        *map(payment_references.matches_payments, batched(paid_to(connection, somebody.accounts))),
     ):
         for row in connection.execute(
             select(REFERENCES).where(where).order_by(REFERENCES.c.noted_ms)
@@ -68,7 +70,7 @@ def _reference_rows(connection: Connection, somebody: Somebody) -> Iterator[Row[
                 yield row
 
 
-def paid_to(connection: Connection, accounts: Sequence[bytes]) -> list[Named]:
+def paid_to(connection: Connection, accounts: Sequence[bytes]) -> list[PaymentKey]:
     """Return the (payer, id) of every payment that these accounts received."""
     current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     generation = connection.execute(current).scalar()
@@ -101,7 +103,7 @@ def _renew_references(connection: Connection, vault: Vault, after: After | None)
     return (rows[-1].account, rows[-1].id) if rows else None
 
 
-def _notes_about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+def _notes_about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
     rows = connection.execute(
         select(NOTES).where(NOTES.c.account.in_(somebody.accounts)).order_by(NOTES.c.number)
     ).all()
@@ -109,11 +111,11 @@ def _notes_about(connection: Connection, vault: Vault, somebody: Somebody) -> It
         yield Record(note.written_ms, {"note": note.text, "author": note.author})
 
 
-def _erase_notes(connection: Connection, somebody: Somebody) -> int:
+def _erase_notes(connection: Connection, somebody: DataSubject) -> int:
     return connection.execute(delete(NOTES).where(_own(NOTES, somebody))).rowcount
 
 
-def _webhook_rows(connection: Connection, somebody: Somebody) -> Sequence[Row[Any]]:
+def _webhook_rows(connection: Connection, somebody: DataSubject) -> Sequence[Row[Any]]:
     """Return the webhooks that the person created or that cover only their account.
 
     The table is small, so it is scanned in full.
@@ -123,16 +125,16 @@ def _webhook_rows(connection: Connection, somebody: Somebody) -> Sequence[Row[An
     return [
         row
         for row in rows
-        if row.account in somebody.accounts or ids.intersection(people_in(row.people))
+        if row.account in somebody.accounts or ids.intersection(decode_people(row.people))
     ]
 
 
-def _webhooks_about(connection: Connection, _: Vault, somebody: Somebody) -> Iterable[Record]:
+def _webhooks_about(connection: Connection, _: Vault, somebody: DataSubject) -> Iterable[Record]:
     for row in _webhook_rows(connection, somebody):
         yield Record(row.made_ms, {"address": row.url})
 
 
-def _erase_webhooks(connection: Connection, somebody: Somebody) -> int:
+def _erase_webhooks(connection: Connection, somebody: DataSubject) -> int:
     numbers = [row.number for row in _webhook_rows(connection, somebody)]
     connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook.in_(numbers)))
     return connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number.in_(numbers))).rowcount
@@ -141,7 +143,7 @@ def _erase_webhooks(connection: Connection, somebody: Somebody) -> int:
 def _renew_webhooks(connection: Connection, vault: Vault, after: After | None) -> After | None:
     rows = _next(connection, WEBHOOKS, (WEBHOOKS.c.number,), after)
     for webhook in subscriptions.read(vault, rows):
-        token = vault.tokens(subscriptions.written_viewer(webhook.viewer), WEBHOOK)[0]
+        token = vault.tokens(subscriptions.serialize_viewer(webhook.viewer), WEBHOOK)[0]
         connection.execute(
             update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number).values(maker=token)
         )
@@ -152,13 +154,13 @@ def _next(
     connection: Connection, table: Table, keys: Sequence[ColumnElement[Any]], after: After | None
 ) -> Sequence[Row[Any]]:
     """Return the next batch of a table's rows, in primary key order."""
-    some = select(table).order_by(*keys).limit(TOGETHER)
+    some = select(table).order_by(*keys).limit(TOKEN_BATCH_ROWS)
     if after is not None:
         some = some.where(tuple_(*keys) > tuple_(*after))
     return connection.execute(some).all()
 
 
-def _own(table: Table, somebody: Somebody) -> ColumnElement[bool]:
+def _own(table: Table, somebody: DataSubject) -> ColumnElement[bool]:
     """Return a condition that matches a person's rows by account.
 
     If the person's identifiers are lost, it matches by person id, which requires a full scan.
@@ -168,7 +170,9 @@ def _own(table: Table, somebody: Somebody) -> ColumnElement[bool]:
     return table.c.people.in_(somebody.ids)
 
 
-def _shared_references(connection: Connection, _: Vault, somebody: Somebody, held: Somebody) -> int:
+def _shared_references(
+    connection: Connection, _: Vault, somebody: DataSubject, held: DataSubject
+) -> int:
     own = {(row.account, row.id) for row in _reference_rows(connection, somebody)}
     if not own:
         return 0
@@ -177,7 +181,9 @@ def _shared_references(connection: Connection, _: Vault, somebody: Somebody, hel
     return sum(named[0] in payers or named in received for named in own)
 
 
-def _shared_webhooks(connection: Connection, _: Vault, somebody: Somebody, held: Somebody) -> int:
+def _shared_webhooks(
+    connection: Connection, _: Vault, somebody: DataSubject, held: DataSubject
+) -> int:
     own = {row.number for row in _webhook_rows(connection, somebody)}
     return sum(row.number in own for row in _webhook_rows(connection, held))
 
@@ -197,23 +203,23 @@ def _reassign(
     table: Table,
     purpose_of: Callable[[bytes, bytes], str],
 ) -> None:
-    for account in Somebody((), tuple(separation.owners)).accounts:
+    for account in DataSubject((), tuple(separation.owners)).accounts:
         owner = separation.owners[account_mark(account)]
         misplaced = select(table).where(table.c.account == account, table.c.people != owner)
         for row in connection.execute(misplaced).all():
             purpose = purpose_of(account, row.id)
-            if (data := vault.open(people_in(row.people), row.sealed, purpose)) is not None:
+            if (data := vault.open(decode_people(row.people), row.sealed, purpose)) is not None:
                 key = [column == row._mapping[column] for column in table.primary_key]
                 sealed = vault.seal([owner], data, purpose)
                 connection.execute(
-                    update(table).where(*key).values(people=written([owner]), sealed=sealed)
+                    update(table).where(*key).values(people=encode_people([owner]), sealed=sealed)
                 )
 
 
 def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:
-    rows = _webhook_rows(connection, Somebody(tuple(separation.ids), ()))
+    rows = _webhook_rows(connection, DataSubject(tuple(separation.ids), ()))
     for webhook in subscriptions.read(vault, rows):
-        viewer = subscriptions.written_viewer(webhook.viewer)
+        viewer = subscriptions.serialize_viewer(webhook.viewer)
         columns = subscriptions.sealed_columns(vault, viewer, webhook.secrets)
         connection.execute(
             update(WEBHOOKS).where(WEBHOOKS.c.number == webhook.number).values(columns)
@@ -235,7 +241,8 @@ def _stale_webhooks(connection: Connection, vault: Vault) -> bool:
     rows = connection.execute(select(WEBHOOKS)).all()
     makers = {row.number: row.maker for row in rows}
     return any(
-        makers[each.number] not in vault.tokens(subscriptions.written_viewer(each.viewer), WEBHOOK)
+        makers[each.number]
+        not in vault.tokens(subscriptions.serialize_viewer(each.viewer), WEBHOOK)
         for each in subscriptions.read(vault, rows)
     )
 

@@ -21,7 +21,7 @@ from tallystick.common.address import HostPort
 from tallystick.common.background_tasks import in_background
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.supervisor import (
-    NodeComponent,
+    Component,
     Supervisor,
     no_op,
     run_process,
@@ -29,8 +29,8 @@ from tallystick.server.process.supervisor import (
 )
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database import Database, open_database
-from tallystick.services.books.historical_proofs.jobs import add_wish
-from tallystick.services.books.historical_proofs.worker import keep_proving
+from tallystick.services.books.historical_proofs.jobs import add_proof_job
+from tallystick.services.books.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.statement_proofs import past_heights
 from tallystick.services.books.time_zones import zone_of
@@ -60,18 +60,18 @@ def run_books(config: BooksConfig, source: Path, follow: bool, ready: Callable[[
     """Run the server until SIGTERM and return the exit code. Also run a follower if `follow` is
     true.
     """
-    from tallystick.services.books.http_server import server_of
+    from tallystick.services.books.http_server import build_books_server
 
     configure_logging(config.name, config.log_level)
 
     async def build() -> Supervisor:
         database = open_books(config, source)
-        server = await server_of(config, source, database)
-        follower = Follower(source)
-        parts = [NodeComponent("database", no_op, database.close)]
+        server = await build_books_server(config, source, database)
+        follower = FollowerProcess(source)
+        parts = [Component("database", no_op, database.close)]
         if follow:
-            parts.append(NodeComponent("follower", follower.start, follower.stop))
-        parts.append(NodeComponent("server", server.start, server.stop))
+            parts.append(Component("follower", follower.start, follower.stop))
+        parts.append(Component("server", server.start, server.stop))
         return Supervisor(parts)
 
     address = HostPort(config.api_host, config.api_port)
@@ -95,7 +95,7 @@ def run_follower(config: BooksConfig, source: Path, with_input: bool) -> int:
         if with_input:
             asyncio.get_running_loop().add_reader(0, stop.set)
         database = open_books(config, source)
-        proving = in_background(keep_proving(source, database), "proofs of the past")
+        proving = in_background(run_proof_jobs(source, database), "proofs of the past")
         try:
             await follow(config, database, stop)
         finally:
@@ -128,7 +128,7 @@ def run_proving(
             if account:
                 zone = zone_of(config.time_zone)
                 first, last = await Books(database, genesis).ask(past_heights, period, zone)
-                await database.keep(add_wish, account, first, last)
+                await database.keep(add_proof_job, account, first, last)
             return await make_proofs(database, genesis, progress)
         finally:
             await database.close()
@@ -164,7 +164,7 @@ def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int]
     return time.monotonic() - began
 
 
-class Follower:
+class FollowerProcess:
     """Runs the follower subprocess and restarts it when it exits."""
 
     def __init__(self, source: Path) -> None:

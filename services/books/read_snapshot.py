@@ -2,7 +2,7 @@
 
     page = await books.ask(history, viewer, account, wanted)
 
-Here `history(look, …)` is a plain function whose first argument is the snapshot (`Look`). Each
+Here `history(look, …)` is a plain function whose first argument is the snapshot (`ReadSnapshot`). Each
 response is built from one snapshot, so its height and balances are always consistent.
 """
 
@@ -17,7 +17,7 @@ from sqlalchemy import Connection, Select, Table, bindparam, select
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cache.local_cache import Memory
+from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.database import Database
 from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, tables_of
 from tallystick.services.books.view_models import AsOf
@@ -44,14 +44,14 @@ def _time(blocks: Table) -> Select[Any]:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class ReadSnapshot:
     """A consistent, read-only snapshot of the books database at one block height."""
 
     connection: Connection
     tables: Tables
     as_of: AsOf
     genesis: Genesis
-    memory: Memory | None = None
+    memory: QueryCache | None = None
     """The query cache, or None if caching is disabled."""
     is_past: bool = False
     """Whether this is a point-in-time snapshot that ignores later blocks (see `as_of`)."""
@@ -68,7 +68,7 @@ class Books:
         self,
         database: Database,
         genesis: Genesis,
-        memory: Memory | None = None,
+        memory: QueryCache | None = None,
         vault: Vault | None = None,
     ) -> None:
         self.database = database
@@ -85,7 +85,7 @@ class Books:
 
     async def ask(
         self,
-        work: Callable[Concatenate[Look, P], T],
+        work: Callable[Concatenate[ReadSnapshot, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
@@ -99,7 +99,7 @@ class Books:
 
         return await self.database.read(run)
 
-    async def ask_older(self, work: Callable[[Look], T]) -> T:
+    async def ask_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run `work` like `ask`, but also accept tables in an earlier release's format.
 
         `work` may read only what all formats share: blocks, names and the bytes of governance
@@ -118,7 +118,7 @@ class Books:
                 RejectReason.NOT_READY, f"Block {height} has not been indexed yet."
             ) from None
 
-    def _look(self, connection: Connection, *, older: bool = False) -> Look:
+    def _look(self, connection: Connection, *, older: bool = False) -> ReadSnapshot:
         found = connection.execute(_CURRENT).one_or_none()
         if found is None:
             raise Refused(
@@ -133,8 +133,8 @@ class Books:
         tables = _tables(found.number)
         time_ms = connection.execute(_time(tables.blocks), {"at": found.height}).scalar()
         as_of = AsOf(found.height, time_ms or 0)
-        return Look(connection, tables, as_of, self.genesis, self.memory, vault=self.vault)
+        return ReadSnapshot(connection, tables, as_of, self.genesis, self.memory, vault=self.vault)
 
 
-def _height(look: Look) -> int:
+def _height(look: ReadSnapshot) -> int:
     return look.as_of.height

@@ -17,7 +17,10 @@ from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import create_generation, standing
+from tallystick.services.books.projection.table_generations import (
+    create_generation,
+    generation_state,
+)
 from tallystick.services.books.sql_views import make_views
 from tallystick.services.books.tables import FORMAT, GENERATIONS, tables_of
 
@@ -27,38 +30,38 @@ second.
 """
 PAUSE_S: Final = 0.1
 """Pause between transactions, which lets the follower write while the next blocks are read."""
-LEFT_S: Final = 10.0
+READER_GRACE_S: Final = 10.0
 """Time that readers of the old tables get to finish after the switch."""
 
 Progress = Callable[[int, int], None]
 """Callback invoked with (height reached, target height) after each transaction."""
 
 
-async def renew(
-    database: Database, genesis: Genesis, progress: Progress, left_s: float = LEFT_S
+async def rebuild_if_outdated(
+    database: Database, genesis: Genesis, progress: Progress, left_s: float = READER_GRACE_S
 ) -> None:
     """Rebuild the tables if they are in an older release's format. Call this before writing to
     them.
     """
-    found = await database.write(standing)
+    found = await database.write(generation_state)
     if found is not None and found.format < FORMAT:
         await rebuild(database, genesis, progress, left_s)
 
 
 async def rebuild(
-    database: Database, genesis: Genesis, progress: Progress, left_s: float = LEFT_S
+    database: Database, genesis: Genesis, progress: Progress, left_s: float = READER_GRACE_S
 ) -> None:
     """Fill a new table generation, switch to it, and drop the old one."""
     # Use `keep` so that the reads in between go to the primary, since a replica may lag.
     number = await database.keep(_begin, genesis)
     writer = BlockWriter(number)
-    while not await database.keep(_change_over, writer, number):
+    while not await database.keep(_switch_generation, writer, number):
         pause = asyncio.create_task(asyncio.sleep(PAUSE_S))
         blocks = await database.read(_next_blocks, number, PAYMENTS)
         await pause
         await database.keep(writer.write, blocks)
-        progress(blocks[-1].header.height, await database.read(_goal))
-    height = await database.keep(_goal)  # the switch itself writes the last blocks
+        progress(blocks[-1].header.height, await database.read(_target_height))
+    height = await database.keep(_target_height)  # the switch itself writes the last blocks
     progress(height, height)
     await asyncio.sleep(left_s)
     for old in await database.read(_old):
@@ -71,7 +74,7 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
     """
     numbers = select(GENERATIONS.c.number)
     for left in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
-        found = standing(connection, left)
+        found = generation_state(connection, left)
         if found is not None and found.format == FORMAT:
             return int(left)
         _drop(connection, left)
@@ -100,18 +103,18 @@ def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[B
     return blocks
 
 
-def _goal(connection: Connection) -> int:
+def _target_height(connection: Connection) -> int:
     current = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
     return int(connection.execute(current).scalar_one())
 
 
-def _change_over(connection: Connection, writer: BlockWriter, number: int) -> bool:
+def _switch_generation(connection: Connection, writer: BlockWriter, number: int) -> bool:
     """Write the remaining blocks and make the new generation current. Return False if too many
     remain.
 
     The follower is blocked during the switch and then continues in the new generation.
     """
-    current, filled = standing(connection), standing(connection, number)
+    current, filled = generation_state(connection), generation_state(connection, number)
     if current is None or filled is None:
         raise OperationalError("another rebuild of this database ran at the same time")
     if filled.height < current.height:

@@ -13,9 +13,15 @@ from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.block_store.receipts import receipt_at
 from tallystick.services.books.queries.name_lookup import participant_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
-from tallystick.services.books.visibility import RULED, SEEN, Shown, Side, Viewer
+from tallystick.services.books.visibility import (
+    RULED,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+    ViewerSide,
+)
 
 _ATTEST: Final = NUMBER_OF[Attest]
 _WITHHELD: Final = "This token cannot read this receipt. Ask your bank for it."
@@ -29,12 +35,12 @@ def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
     """Return whether the viewer may have the payment's full receipt, regardless of its contents."""
     payer, payee = payment.payer, payment.payee
     paid = (None, None) if payee is None else (payee.account, payee.participant)
-    return Shown.RECEIPT in _seen(
+    return PaymentDetail.RECEIPT in _seen(
         viewer.side(payer.account, payer.participant, *paid), payment.kind
     )
 
 
-def receipt_for(look: Look, viewer: Viewer, payment: KnownPayment) -> Receipt:
+def receipt_for(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) -> Receipt:
     """Return the receipt of a payment that the viewer may see, redacted for them.
 
     Raises:
@@ -47,26 +53,31 @@ def receipt_for(look: Look, viewer: Viewer, payment: KnownPayment) -> Receipt:
     return shown
 
 
-def redacted(look: Look, viewer: Viewer, receipt: Receipt) -> Receipt | None:
+def redacted(look: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> Receipt | None:
     """Redact a receipt for a viewer who may see the payment. Return None if it must be withheld."""
     if viewer.everything:
         return receipt
     payer = receipt.outcome.account
     side = viewer.side(payer, participant_of(look, payer), None, None)
-    if side is Side.NOBODY:  # they may see the payment, so they are on the payee's side
-        side = Side.PAYEE if viewer.is_customer else Side.PAYEE_BANK
+    if side is ViewerSide.NOBODY:  # they may see the payment, so they are on the payee's side
+        side = ViewerSide.PAYEE if viewer.is_customer else ViewerSide.PAYEE_BANK
     seen = _seen(side, receipt.outcome.kind)
-    if Shown.RECEIPT in seen:
-        return receipt if Shown.FINDINGS in seen else without_findings(receipt)
-    if Shown.REDACTED_RECEIPT in seen and BY_NUMBER.get(receipt.outcome.reason) not in RULED:
+    if PaymentDetail.RECEIPT in seen:
+        return receipt if PaymentDetail.FINDINGS in seen else without_findings(receipt)
+    if (
+        PaymentDetail.REDACTED_RECEIPT in seen
+        and BY_NUMBER.get(receipt.outcome.reason) not in RULED
+    ):
         return for_customer(receipt)
     return None
 
 
-def _seen(side: Side, kind: int) -> frozenset[Shown]:
+def _seen(side: ViewerSide, kind: int) -> frozenset[PaymentDetail]:
     """Return what one side may see of a transaction of this kind.
 
     An attestation, such as a fraud score, can concern any bank's payment, so the bank that hosts
     the attestation service's account does not get its receipt.
     """
-    return frozenset() if kind == _ATTEST and side is Side.PAYER_BANK else SEEN[side]
+    return (
+        frozenset() if kind == _ATTEST and side is ViewerSide.PAYER_BANK else VISIBLE_DETAILS[side]
+    )

@@ -31,7 +31,7 @@ def make_views(connection: Connection, tables: Tables) -> None:
     dialect = connection.dialect
     views = {
         name: str(
-            make(tables, _WORDS[dialect.name]).compile(
+            make(tables, _DIALECT_FUNCTIONS[dialect.name]).compile(
                 dialect=dialect, compile_kwargs={"literal_binds": True}
             )
         )
@@ -44,10 +44,10 @@ def make_views(connection: Connection, tables: Tables) -> None:
         return
     for name, view in views.items():  # replace instead of dropping, to preserve grants
         connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {view}")
-    let_analyst_read(connection)
+    grant_analyst_access(connection)
 
 
-def let_analyst_read(connection: Connection) -> None:
+def grant_analyst_access(connection: Connection) -> None:
     """Grant the `ANALYST` role read access to the views, if that role exists."""
     known = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
     if connection.dialect.name != "sqlite" and connection.scalar(known, {"name": ANALYST}):
@@ -55,7 +55,7 @@ def let_analyst_read(connection: Connection) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _Words:
+class _DialectFunctions:
     """SQL expressions that differ between SQLite and PostgreSQL."""
 
     hexed: Callable[[Column], Column]
@@ -75,13 +75,15 @@ def _postgres_time(milliseconds: Column) -> Column:
     )
 
 
-_WORDS: Final = {
-    "sqlite": _Words(lambda data: func.nullif(func.lower(func.hex(data)), ""), _sqlite_time),
-    "postgresql": _Words(lambda data: func.encode(data, "hex"), _postgres_time),
+_DIALECT_FUNCTIONS: Final = {
+    "sqlite": _DialectFunctions(
+        lambda data: func.nullif(func.lower(func.hex(data)), ""), _sqlite_time
+    ),
+    "postgresql": _DialectFunctions(lambda data: func.encode(data, "hex"), _postgres_time),
 }
 
 
-def _blocks(tables: Tables, words: _Words) -> Select[Any]:
+def _blocks(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     blocks = tables.blocks.c
     return select(
         blocks.height,
@@ -91,7 +93,7 @@ def _blocks(tables: Tables, words: _Words) -> Select[Any]:
     )
 
 
-def _accounts(tables: Tables, words: _Words) -> Select[Any]:
+def _accounts(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     accounts, banks = tables.accounts, tables.banks
     return select(
         words.hexed(accounts.c.account).label("account"),
@@ -102,7 +104,7 @@ def _accounts(tables: Tables, words: _Words) -> Select[Any]:
     ).join_from(accounts, banks, banks.c.number == accounts.c.participant)
 
 
-def _payments(tables: Tables, words: _Words) -> Select[Any]:
+def _payments(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     payments, blocks, assets = tables.payments, tables.blocks, tables.assets
     payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
     payer_bank, payee_bank = tables.banks.alias("payer_bank"), tables.banks.alias("payee_bank")
@@ -135,7 +137,7 @@ def _payments(tables: Tables, words: _Words) -> Select[Any]:
     )
 
 
-def _entries(tables: Tables, words: _Words) -> Select[Any]:
+def _entries(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     entries, accounts, assets, blocks = (
         tables.entries,
         tables.accounts,
@@ -162,7 +164,7 @@ def _entries(tables: Tables, words: _Words) -> Select[Any]:
     )
 
 
-def _balances(tables: Tables, words: _Words) -> Select[Any]:
+def _balances(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     """Build the balances view, which uses one index lookup per account and asset instead of a
     scan.
     """

@@ -17,19 +17,19 @@ from tallystick.network.proofs.statement_verifier import PART_MS_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.account_proofs import ACCOUNT_PROOFS, RECORD
-from tallystick.services.books.block_store.receipts import Receipts
-from tallystick.services.books.cursor import Place, last_of, place_at
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.cursor import Place, last_position_in, place_at
 from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import Wanted
-from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.periods import period_of, time_of
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Line
 from tallystick.services.books.visibility import Viewer
 
 PAYMENTS_MAX: Final = 10_000
 """Maximum number of payments in one statement."""
-AT_ONCE: Final = 50
+RECEIPT_BATCH: Final = 50
 """Number of receipts built per read snapshot."""
 
 
@@ -46,11 +46,11 @@ async def prove(
     """
     records = await books.ask(_records, viewer, account, first_height, last_height)
     begin, end = (records[at].block.header.height for at in (0, -1))
-    wanted: Wanted | None = Wanted(
-        after=place_at(last_of(begin)),
+    wanted: PaymentQuery | None = PaymentQuery(
+        after=place_at(last_position_in(begin)),
         before=Place(end + 1, 0),
         newest_first=False,
-        limit=AT_ONCE,
+        limit=RECEIPT_BATCH,
     )
     receipts: list[Receipt] = []
     while wanted is not None:
@@ -65,7 +65,7 @@ async def prove(
     return statement_of(account, records, receipts)
 
 
-def past_heights(look: Look, period: str, zone: ZoneInfo) -> tuple[int, int]:
+def past_heights(look: ReadSnapshot, period: str, zone: ZoneInfo) -> tuple[int, int]:
     """Return the first and last block heights needed to prove a completed year, month or day.
 
     The last block is the first one after the period, because only its timestamp proves that nothing
@@ -81,7 +81,7 @@ def past_heights(look: Look, period: str, zone: ZoneInfo) -> tuple[int, int]:
     return found.first_height, found.last_height + (pause_ms <= PART_MS_MAX)
 
 
-def has_proofs(look: Look, viewer: Viewer, account: bytes, first: int, last: int) -> bool:
+def has_proofs(look: ReadSnapshot, viewer: Viewer, account: bytes, first: int, last: int) -> bool:
     """Return whether the stored proofs cover these blocks.
 
     Raises `Refused` if the viewer may not request such a statement.
@@ -96,10 +96,10 @@ def has_proofs(look: Look, viewer: Viewer, account: bytes, first: int, last: int
 
 
 def _receipts(
-    look: Look, viewer: Viewer, account: bytes, wanted: Wanted
-) -> tuple[list[Receipt], Wanted | None]:
+    look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery
+) -> tuple[list[Receipt], PaymentQuery | None]:
     """Return the receipts for one page of history, and the query for the next page."""
-    page, receipts = history(look, viewer, account, wanted), Receipts(look.connection)
+    page, receipts = history(look, viewer, account, wanted), ReceiptBuilder(look.connection)
     places = dict.fromkeys(line.place for line in page.lines if _belongs(line))
     return [receipts.at(place) for place in places], wanted.next(page)
 
@@ -112,10 +112,10 @@ def _belongs(line: Line) -> bool:
 
 
 def _records(
-    look: Look, viewer: Viewer, account: bytes, first_height: int, last_height: int
+    look: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> list[ProvenRecord]:
     """Return the smallest set of stored account proofs that spans these blocks."""
-    own_account(look, viewer, account)
+    require_readable_account(look, viewer, account)
     if viewer.is_customer:
         raise Refused(
             RejectReason.FORBIDDEN,
@@ -137,7 +137,7 @@ def _records(
     behind = [each for each in kept if each.height > last_height]
     behind = behind or [each for each in kept if each.height == last_height]
     if not before or not behind:
-        raise Refused(RejectReason.NOT_FOUND, _kept(kept))
+        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(kept))
     chosen, inner = [before[-1]], [each for each in kept if before[-1].height < each.height]
     while chosen[-1].height < last_height:
         reached = [each for each in inner if chosen[-1].height < each.height <= behind[0].height]
@@ -157,7 +157,7 @@ def _records(
     return [RECORD.decode_own(zlib.decompress(data or b"")) for data in rows]
 
 
-def _kept(kept: Sequence[object]) -> str:
+def _missing_proofs_message(kept: Sequence[object]) -> str:
     if not kept:
         return (
             "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "

@@ -33,7 +33,7 @@ index.
 """
 
 
-class Exact(TypeDecorator[int]):
+class BigTotal(TypeDecorator[int]):
     """A column type that stores a total as decimal text, because SQL integers overflow at 2**63.
 
     These values are only ever added up in Python.
@@ -54,15 +54,15 @@ FORMAT: Final = 4
 
 A release that changes the tables increments it, and rebuilds them when it first starts.
 """
-STRETCH: Final = 1_024
+CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""
 
-LASTING: Final = MetaData()
+PERMANENT_METADATA: Final = MetaData()
 """The tables that a rebuild does not touch."""
 
 RECORDS: Final = Table(
     "records",
-    LASTING,
+    PERMANENT_METADATA,
     Column("last", Number, primary_key=True, autoincrement=False),
     Column("first", Number, nullable=False),
     Column("data", LargeBinary, nullable=False),
@@ -71,7 +71,7 @@ RECORDS: Final = Table(
 
 EPOCHS: Final = Table(
     "epochs",
-    LASTING,
+    PERMANENT_METADATA,
     Column("epoch", Number, primary_key=True, autoincrement=False),
     Column("step", LargeBinary, nullable=False),
 )
@@ -79,7 +79,7 @@ EPOCHS: Final = Table(
 
 GENERATIONS: Final = Table(
     "generations",
-    LASTING,
+    PERMANENT_METADATA,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("state", String(8), nullable=False),
     Column("format", Integer, nullable=False),
@@ -95,7 +95,7 @@ generation, and change in the same transaction as its rows. `genesis` is the gen
 
 ALARMS: Final = Table(
     "alarms",
-    LASTING,
+    PERMANENT_METADATA,
     Column("number", Integer, primary_key=True),
     Column("kind", String(32), nullable=False),
     Column("since_ms", Number, nullable=False),
@@ -149,7 +149,7 @@ class Tables:
     totals.
     """
     stretches: Table
-    """The lowest balance in each chunk of `STRETCH` entries per account and asset, keyed by its
+    """The lowest balance in each chunk of `CHUNK_ENTRIES` entries per account and asset, keyed by its
     end.
     """
     changes: Table
@@ -384,11 +384,11 @@ def _sums(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
         Column("asset", Integer, primary_key=True, autoincrement=False),
         Column("reason", Integer, primary_key=True, autoincrement=False),
         Column("payments", Number, nullable=False),
-        Column("out_minor", Exact, nullable=False),
-        Column("in_minor", Exact, nullable=False),
-        Column("lowest_minor", Exact, nullable=False),
+        Column("out_minor", BigTotal, nullable=False),
+        Column("in_minor", BigTotal, nullable=False),
+        Column("lowest_minor", BigTotal, nullable=False),
         Column("timed", Number, nullable=False),
-        Column("timed_minor", Exact, nullable=False),
+        Column("timed_minor", BigTotal, nullable=False),
         sqlite_with_rowid=False,
     )
     holdings = Table(

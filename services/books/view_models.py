@@ -35,7 +35,7 @@ class Party:
 
 
 @dataclass(frozen=True, slots=True)
-class Waited:
+class HoldOutcome:
     """The digest and final outcome of a payment that was held for review or queued for funds."""
 
     digest: bytes
@@ -73,7 +73,7 @@ class Line:
     """
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
-    waited: Waited | None = None
+    waited: HoldOutcome | None = None
     """For a held or queued payment, its digest and final outcome."""
 
 
@@ -101,7 +101,7 @@ class KnownPayment:
     """
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
-    waited: Waited | None = None
+    waited: HoldOutcome | None = None
     """For a held or queued payment, its digest and final outcome."""
 
 
@@ -170,7 +170,7 @@ class Point:
 
 
 @dataclass(frozen=True, slots=True)
-class Refusals:
+class RejectionCount:
     """The count and total of the payments that did not settle, for one reason and asset."""
 
     reason: RejectReason
@@ -253,7 +253,7 @@ class Supply:
 
 
 @dataclass(frozen=True, slots=True)
-class Quarter:
+class ThroughputInterval:
     """The payments settled in one 15-minute interval, used to chart intraday throughput."""
 
     time_ms: int
@@ -278,7 +278,7 @@ class Usage:
     """The largest payment that the AML rules would allow now. The balance may be lower."""
 
 
-class Decided(StrEnum):
+class ChangeKind(StrEnum):
     """The kinds of settings that a governance change can modify."""
 
     LIMIT = "limit"
@@ -291,7 +291,7 @@ class Decided(StrEnum):
 class Decision:
     """One setting modified by a governance change, with its old and new values."""
 
-    kind: Decided
+    kind: ChangeKind
     since_height: int
     """The first block in which the new value applies."""
     asset: Asset | None = None
@@ -348,7 +348,7 @@ class MemberState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class VotingMember:
+class ValidatorStatus:
     """A validator in the current epoch, with its latest vote and its node's status."""
 
     id: int
@@ -381,7 +381,7 @@ class VotingMember:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenAlarm:
+class OpenAlert:
     """An unresolved alert that requires an operator's attention."""
 
     kind: str
@@ -392,7 +392,7 @@ class OpenAlarm:
 
 
 @dataclass(frozen=True, slots=True)
-class Ruled:
+class ReviewDecision:
     """A reviewer's decision on a held payment."""
 
     place: Place
@@ -402,7 +402,7 @@ class Ruled:
 
 
 @dataclass(frozen=True, slots=True)
-class Usual:
+class TypicalActivity:
     """A summary of a payer's recent payments in one asset, for comparison with a held payment."""
 
     payments: int
@@ -444,9 +444,9 @@ class Case:
     """Review deadline. Without a decision by then, the payment ends and its funds are returned."""
     ended: KnownPayment | None
     """The final outcome, or None while the payment is held."""
-    decisions: tuple[Ruled, ...]
+    decisions: tuple[ReviewDecision, ...]
     """The reviewers' decisions, oldest first."""
-    usual: Usual | None
+    usual: TypicalActivity | None
     """The payer's typical activity. Set only for reviewers and supervisors."""
     since_held: tuple[PayerActivity, ...] | None = None
     """For reviewers and supervisors, while the payment is held."""

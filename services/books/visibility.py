@@ -14,7 +14,7 @@ from typing import Final
 from tallystick.network.wire.reason_codes import RejectReason
 
 
-class Side(StrEnum):
+class ViewerSide(StrEnum):
     """A viewer's relationship to a payment. If several apply, the first in this order is used."""
 
     SUPERVISOR = "supervisor"
@@ -28,7 +28,7 @@ class Side(StrEnum):
     NOBODY = "nobody"
 
 
-class Shown(StrEnum):
+class PaymentDetail(StrEnum):
     """A detail of a payment that can be shown or hidden."""
 
     SETTLED = "settled"
@@ -55,16 +55,22 @@ class Shown(StrEnum):
     """The payment reference stored by the payer's bank."""
 
 
-SEEN: Final[Mapping[Side, frozenset[Shown]]] = MappingProxyType(
+VISIBLE_DETAILS: Final[Mapping[ViewerSide, frozenset[PaymentDetail]]] = MappingProxyType(
     {
-        Side.SUPERVISOR: frozenset(Shown) - {Shown.REFERENCE},
-        Side.PAYER_BANK: frozenset(Shown),
-        Side.PAYER: frozenset(
-            {Shown.SETTLED, Shown.UNSETTLED, Shown.WAITS, Shown.REFERENCE, Shown.REDACTED_RECEIPT}
+        ViewerSide.SUPERVISOR: frozenset(PaymentDetail) - {PaymentDetail.REFERENCE},
+        ViewerSide.PAYER_BANK: frozenset(PaymentDetail),
+        ViewerSide.PAYER: frozenset(
+            {
+                PaymentDetail.SETTLED,
+                PaymentDetail.UNSETTLED,
+                PaymentDetail.WAITS,
+                PaymentDetail.REFERENCE,
+                PaymentDetail.REDACTED_RECEIPT,
+            }
         ),
-        Side.PAYEE_BANK: frozenset({Shown.SETTLED, Shown.RECEIPT}),
-        Side.PAYEE: frozenset({Shown.SETTLED, Shown.REDACTED_RECEIPT}),
-        Side.NOBODY: frozenset(),
+        ViewerSide.PAYEE_BANK: frozenset({PaymentDetail.SETTLED, PaymentDetail.RECEIPT}),
+        ViewerSide.PAYEE: frozenset({PaymentDetail.SETTLED, PaymentDetail.REDACTED_RECEIPT}),
+        ViewerSide.NOBODY: frozenset(),
     }
 )
 """What each side may see. The payee's bank gets the receipt, as it does from any node. A token
@@ -110,19 +116,19 @@ class Viewer:
 
     def side(
         self, payer: bytes, payer_bank: int | None, payee: bytes | None, payee_bank: int | None
-    ) -> Side:
+    ) -> ViewerSide:
         """Return the viewer's relationship to a payment. A bank argument is None for an unknown
         account.
         """
         if self.everything:
-            return Side.SUPERVISOR
+            return ViewerSide.SUPERVISOR
         if self.bank is not None and self.bank == payer_bank:
-            return Side.PAYER_BANK
+            return ViewerSide.PAYER_BANK
         if payer in self.accounts:
-            return Side.PAYER
+            return ViewerSide.PAYER
         if self.bank is not None and self.bank == payee_bank:
-            return Side.PAYEE_BANK
-        return Side.PAYEE if payee in self.accounts else Side.NOBODY
+            return ViewerSide.PAYEE_BANK
+        return ViewerSide.PAYEE if payee in self.accounts else ViewerSide.NOBODY
 
     def owns(self, account: bytes, participant: int | None) -> bool:
         """Return whether the viewer may read this account's history."""

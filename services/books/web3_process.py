@@ -16,12 +16,12 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
-from tallystick.server.http.middleware import Front
+from tallystick.server.http.middleware import MiddlewareParts
 from tallystick.server.http.version import release
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import (
-    NodeComponent,
+    Component,
     Supervisor,
     no_op,
     run_process,
@@ -29,13 +29,13 @@ from tallystick.server.process.supervisor import (
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api.app import AGAIN, VOICE
-from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.bounds import CONNECTIONS_MAX
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum import bounds
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.server import make_app
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
@@ -43,7 +43,7 @@ from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 
 
-class DoorServer:
+class Web3Server:
     """The HTTPS and WebSocket server for Ethereum JSON-RPC."""
 
     def __init__(
@@ -63,7 +63,7 @@ class DoorServer:
         self._credentials = credentials_of(config, source, chain, registry)
         context = self._credentials.context(config.tls_certificate, config.tls_key)
         limits = limits_of(config, source.parent, chain, registry=registry)
-        front = Front(
+        front = MiddlewareParts(
             self._credentials.gate(config.metrics_open),
             Quotas(
                 bounds.REQUESTS_PER_S_MAX, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases
@@ -72,8 +72,8 @@ class DoorServer:
             self._credentials,
             VOICE,
         )
-        self._watch = Watch(books)
-        app = make_app(front, Answering(books, self._watch, release()), registry)
+        self._watch = BlockWatcher(books)
+        app = make_app(front, RpcHandler(books, self._watch, release()), registry)
         self._server = ApiServer(app, context, CONNECTIONS_MAX)
         self._address = host, port
         self._watching: asyncio.Task[None] | None = None
@@ -90,7 +90,7 @@ class DoorServer:
             await asyncio.wait([self._watching])
 
 
-def run_door(
+def run_web3_server(
     config: BooksConfig, source: Path, host: str, port: int, ready: Callable[[str], None]
 ) -> int:
     """Run the web3 server until SIGTERM and return the exit code."""
@@ -98,10 +98,10 @@ def run_door(
 
     async def build() -> Supervisor:
         database = open_books(config, source)
-        server = DoorServer(config, source, database, host, port)
+        server = Web3Server(config, source, database, host, port)
         parts = [
-            NodeComponent("database", no_op, database.close),
-            NodeComponent("server", server.start, server.stop),
+            Component("database", no_op, database.close),
+            Component("server", server.start, server.stop),
         ]
         return Supervisor(parts)
 

@@ -13,7 +13,7 @@ import numpy as np
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from tallystick.services.books.store.fraud_tables import Drifted
+from tallystick.services.books.store.fraud_tables import DriftedFeature
 from tallystick.services.fraud.features import NAMES, Features
 
 DRIFT_SAMPLE_SIZE: Final = 2_000
@@ -78,7 +78,7 @@ def feature_distributions(rows: Sequence[Features]) -> FeatureDistributions:
     return found
 
 
-def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[Drifted, ...]:
+def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[DriftedFeature, ...]:
     """Return the features whose distribution in `rows` has drifted from `spread`, largest drift
     first.
     """
@@ -86,7 +86,7 @@ def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[Dri
         return ()
     columns = _columns(rows)
     found = [
-        Drifted(
+        DriftedFeature(
             name, MONITORED_FEATURES[name], _index(then.counts, _counted(columns[name], then.edges))
         )
         for name, then in spread.items()

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.read_snapshot import Books, Look
-from tallystick.services.books.store.fraud_dispositions import has_tables, verdicts
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, verdicts
 from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.fraud.account_profile import DAY_MS
 from tallystick.services.fraud.features import PaymentHistory
@@ -41,13 +41,13 @@ class AlertLabels:
     unknown: frozenset[int]
 
 
-def read_alert_labels(look: Look) -> AlertLabels:
+def read_alert_labels(look: ReadSnapshot) -> AlertLabels:
     """Return the labels that officers have assigned to payments.
 
     The supervisor's disposition overrides the bank's. If there is no disposition, a flagged payment
     that was denied is labelled fraud, and one that was released is labelled legitimate.
     """
-    if not has_tables(look.connection):
+    if not has_fraud_tables(look.connection):
         return AlertLabels({}, frozenset())
     notices, waits, ends = NOTICES.c, look.tables.waits.c, look.tables.payments.c
     run = look.connection.execute

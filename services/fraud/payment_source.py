@@ -15,10 +15,10 @@ from tallystick.network.proofs.receipts import INTERIM, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_OF
-from tallystick.services.books.cursor import INDEX_BITS, last_of
+from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.queries.active_limits import limits_by_height
 from tallystick.services.books.queries.periods import height_in
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.fraud.payment_record import NO_LIMIT, ObservedPayment, PaymentResult
@@ -58,14 +58,14 @@ class PaymentBatch:
     @property
     def is_level(self) -> bool:
         """Whether the batch reaches the end of the latest block."""
-        return self.until >= last_of(self.as_of.height)
+        return self.until >= last_position_in(self.as_of.height)
 
 
-def payments_after(look: Look, position: int, payments_max: int) -> PaymentBatch:
+def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
     """Return up to `payments_max` payments after `position`."""
     payments, blocks = look.tables.payments, look.tables.blocks
     payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
-    assets, rows, newest = look.tables.assets, payments.c, last_of(look.as_of.height)
+    assets, rows, newest = look.tables.assets, payments.c, last_position_in(look.as_of.height)
     found = look.connection.execute(
         select(
             rows.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
@@ -104,11 +104,11 @@ def payments_after(look: Look, position: int, payments_max: int) -> PaymentBatch
     return PaymentBatch(read, until, look.as_of, limits(look.as_of.height + 1), changed)
 
 
-def poll_payments(look: Look, position: int, payments_max: int) -> PaymentBatch | None:
+def poll_payments(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:
     """Return the next payments like `payments_after`, or None, at a tenth of the cost, if there is
     no new block.
     """
-    is_all = position >= last_of(look.as_of.height)
+    is_all = position >= last_position_in(look.as_of.height)
     return None if is_all else payments_after(look, position, payments_max)
 
 
@@ -130,7 +130,7 @@ class Payer(NamedTuple):
     tier: int
 
 
-def payers(look: Look, wanted: Collection[bytes]) -> dict[bytes, Payer]:
+def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
     """Return the bank and tier of each account in `wanted` that exists in the books database."""
     accounts = look.tables.accounts.c
     rows = look.connection.execute(
@@ -142,7 +142,7 @@ def payers(look: Look, wanted: Collection[bytes]) -> dict[bytes, Payer]:
 
 
 def _tier_then(
-    look: Look, account: ColumnElement[int], tier: ColumnElement[int]
+    look: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
     """Return a SQL expression for the payer's tier at the time of the payment: the value before the
     first later change.

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 from sqlalchemy import Connection, delete, func, insert, select
 
-from tallystick.services.books.store.fraud_dispositions import has_tables
+from tallystick.services.books.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -173,6 +173,6 @@ def stretches(connection: Connection) -> list[ScoredRange]:
     """Return all recorded score digests in ledger order. Their ranges overlap if two services ran
     at the same time.
     """
-    if not has_tables(connection):
+    if not has_fraud_tables(connection):
         return []
     return [ScoredRange(*row) for row in connection.execute(select(STRETCHES).order_by(STRETCHES.c.after))]  # fmt: skip

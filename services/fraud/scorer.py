@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store.fraud_tables import Drifted, Reason
+from tallystick.services.books.store.fraud_tables import DriftedFeature, Reason
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, drifted
 from tallystick.services.fraud.explanations import reasons_for
 from tallystick.services.fraud.features import Features, PaymentHistory
@@ -115,7 +115,7 @@ class PaymentScorer:
             trees.learn(self.memory.features(payment), payment.time_ms)
         self.memory.take(payment)
 
-    def drifted(self) -> tuple[Drifted, ...]:
+    def drifted(self) -> tuple[DriftedFeature, ...]:
         """Return the features whose recent distribution has drifted from the approved model's
         training data.
         """

@@ -18,14 +18,14 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.server.process.supervisor import (
-    NodeComponent,
+    Component,
     Supervisor,
     no_op,
     run_service,
     tune_collector,
 )
-from tallystick.services.books.database import write_once_up
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.database import write_when_reachable
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.fraud.attestations import ScoreAttester
@@ -67,7 +67,7 @@ def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str],
 
     async def main() -> None:
         books = open_ledger(config)
-        supervisor = Supervisor([NodeComponent("database", no_op, books.database.close)])
+        supervisor = Supervisor([Component("database", no_op, books.database.close)])
         await supervisor.run_task(lambda _: serve_fraud(config, books, signer, ready))
 
     return run_service("fraud", config.log_level, main)
@@ -91,7 +91,7 @@ async def _resume(
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
-    until = await write_once_up(books.database, _begin, books.genesis)
+    until = await write_when_reachable(books.database, _begin, books.genesis)
     watch = load_state(config.state, network, until)
     answers = None
     if signer is not None:
@@ -124,7 +124,7 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
     """Create any missing tables, so that the fraud service can start before the books service.
     Return the position up to which payments have been scored.
     """
-    begin_books(connection, genesis)
+    initialize_books(connection, genesis)
     migrate(connection)
     return recorded_until(connection)
 

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import place_at
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.reader import retry
-from tallystick.services.books.store.fraud_tables import TOLD_S, Health
+from tallystick.services.books.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_record import ObservedPayment
@@ -132,7 +132,9 @@ class ScoringStream:
     def _is_due(self) -> bool:
         told = self.progress.health
         has_news = self._record.stretches or told is None or told.model != self.watch.digest.hex()
-        return time.monotonic() - self._written_s >= (WRITE_S if has_news else TOLD_S / 2)
+        return time.monotonic() - self._written_s >= (
+            WRITE_S if has_news else HEALTH_REPORT_INTERVAL_S / 2
+        )
 
     async def _written_at_last(self) -> None:
         """Retry writing the pending results until it succeeds. Reading more payments in the

@@ -10,18 +10,18 @@ from typing import Final
 
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 _NUMBER: Final = re.compile(r"([0-9]{1,10})-([0-9]{1,18})")
 _PARTICIPANT_MAX: Final = 2**32 - 1
 
 
-def number_of(participant: int, serial: int) -> str:
+def short_account_number(participant: int, serial: int) -> str:
     """Return the short account number to use in messages, such as `2-17`."""
     return f"{participant}-{serial}"
 
 
-def account_numbered(look: Look, number: str) -> bytes | None:
+def parse_short_account_number(look: ReadSnapshot, number: str) -> bytes | None:
     """Return the account id for a short account number, or None if `number` is malformed.
 
     The account need not exist.

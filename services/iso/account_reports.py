@@ -20,10 +20,10 @@ from tallystick.network.iso20022.camt_writer import (
     CLOSED_DAY,
     SINGLE,
     WITHIN_DAY,
-    Asked,
     Balance,
     Entry,
     Money,
+    OriginalQuery,
     Report,
     report_file,
 )
@@ -36,15 +36,25 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import LIMIT_MAX, Wanted
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.index_ranges import assets_held
-from tallystick.services.books.queries.name_lookup import asset_number, assets, own_account
-from tallystick.services.books.queries.periods import between
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.queries.name_lookup import (
+    asset_number,
+    assets,
+    require_readable_account,
+)
+from tallystick.services.books.queries.periods import period_between
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Asset
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.iso.booked_balances import balances_after, count_unknown
-from tallystick.services.iso.report_entries import Known, Nothing, entries_of, moment_at, sides_of
+from tallystick.services.iso.report_entries import (
+    NoReportData,
+    ReportDataSource,
+    entries_of,
+    moment_at,
+    sides_of,
+)
 
 ENTRIES_MAX: Final = 1_000
 """Entries per page, which makes a message of about 1.5 MB. A page may have a few more, because
@@ -74,7 +84,7 @@ class ReportFile:
 
 
 @dataclass(frozen=True, slots=True)
-class _Wish:
+class _ReportSpec:
     """The parameters of one report: an account, an asset and a range of blocks within one day."""
 
     name: str
@@ -87,7 +97,7 @@ class _Wish:
     end: datetime
     first_height: int
     last_height: int
-    asked: Asked | None
+    asked: OriginalQuery | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +120,7 @@ class Reporter:
     """How the bank identifies itself in messages."""
     zone: ZoneInfo
     """The time zone of day boundaries. It must be the one that the books service uses."""
-    known: Known = field(default_factory=Nothing)
+    known: ReportDataSource = field(default_factory=NoReportData)
     entries_max: int = ENTRIES_MAX
 
     @property
@@ -123,7 +133,7 @@ class Reporter:
         account: bytes,
         day: date,
         now: datetime,
-        asked: Asked | None = None,
+        asked: OriginalQuery | None = None,
         header: Header | None = None,
     ) -> AsyncIterator[ReportFile]:
         """Yield the pages of an account's reports for one day, one report per currency it has ever
@@ -137,7 +147,7 @@ class Reporter:
             Refused: The account belongs to another bank (FOREIGN_ACCOUNT) or does not exist
                 (NOT_FOUND), or the day has not begun or, for `CLOSED_DAY`, not ended (NOT_READY).
         """
-        for wish in await self.books.ask(self._wishes, name, account, day, asked):
+        for wish in await self.books.ask(self._report_specs, name, account, day, asked):
             after, page, balance = Place(wish.first_height - 1, INDEX_MAX), 1, None
             while True:
                 found = await self.books.ask(self._page, wish, after)
@@ -171,12 +181,15 @@ class Reporter:
                     break
                 after, page = found.next, page + 1
 
-    def _explain_difference(self, look: Look, wish: _Wish) -> None:
+    def _explain_difference(self, look: ReadSnapshot, wish: _ReportSpec) -> None:
         """Log a warning about a report whose entries do not add up to its closing balance.
 
         The only valid cause is entries that this release cannot interpret.
         """
-        held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
+        held = (
+            require_readable_account(look, self.viewer, wish.holder),
+            asset_number(look, wish.money.currency),
+        )
         unknown = count_unknown(look, *held, wish.first_height, wish.last_height)
         invariant(
             unknown > 0,
@@ -189,27 +202,27 @@ class Reporter:
             entries=unknown,
         )
 
-    def _wishes(
-        self, look: Look, name: str, account: bytes, day: date, asked: Asked | None
-    ) -> list[_Wish]:
+    def _report_specs(
+        self, look: ReadSnapshot, name: str, account: bytes, day: date, asked: OriginalQuery | None
+    ) -> list[_ReportSpec]:
         """Return the parameters of a day's report for each asset. Non-currency assets are
         skipped.
         """
-        number = own_account(look, self.viewer, account)
+        number = require_readable_account(look, self.viewer, account)
         begin_ms = midnight_ms(day, self.zone)
         end_ms = midnight_ms(day + timedelta(days=1), self.zone)
         _check_day(look, name, day, begin_ms, end_ms)
-        period = between(look, begin_ms, end_ms)
+        period = period_between(look, begin_ms, end_ms)
         last_ms = min(end_ms - 1, look.as_of.time_ms)
         own = sides_of(look, self.known, {account})[account]
         found = []
         for its in assets(look, assets_held(look, number)).values():
-            if not has_place(its):
+            if not is_reportable_asset(its):
                 continue
             asker = "" if asked is None else asked.message_id
             told = f"{name} {account.hex()} {its.code} {period.last_height} {day} {asker}".encode()
             digest = sha256(genesis_hash(look.genesis) + told).hexdigest()[:12]
-            wish = _Wish(
+            wish = _ReportSpec(
                 name,
                 f"{name[5:8]}-{day:%Y%m%d}-{digest}",
                 own.in_currency(its.code),
@@ -225,13 +238,13 @@ class Reporter:
             found.append(wish)
         return sorted(found, key=lambda wish: wish.money.currency)
 
-    def _page(self, look: Look, wish: _Wish, after: Place) -> _Page:
+    def _page(self, look: ReadSnapshot, wish: _ReportSpec, after: Place) -> _Page:
         """Return the next page of entries after `after`, with the day's opening and closing
         balances.
         """
         before = Place(wish.last_height + 1, 0)
         entries: list[Entry] = []
-        wanted: Wanted | None = Wanted(
+        wanted: PaymentQuery | None = PaymentQuery(
             after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=wish.money.currency
         )  # fmt: skip
         while wanted is not None and len(entries) < self.entries_max:
@@ -241,14 +254,17 @@ class Reporter:
             wanted = wanted.next(page)
         # Look up the row numbers again, because the books may have been rebuilt since the last
         # page.
-        held = own_account(look, self.viewer, wish.holder), asset_number(look, wish.money.currency)
+        held = (
+            require_readable_account(look, self.viewer, wish.holder),
+            asset_number(look, wish.money.currency),
+        )
         opening, _ = balances_after(look, *held, wish.first_height - 1)
         closing, spendable = balances_after(look, *held, wish.last_height)
         next_ = None if wanted is None else wanted.after
         return _Page(entries, next_, opening, closing, spendable)
 
 
-def _check_day(look: Look, name: str, day: date, begin_ms: int, end_ms: int) -> None:
+def _check_day(look: ReadSnapshot, name: str, day: date, begin_ms: int, end_ms: int) -> None:
     now_ms = look.as_of.time_ms
     if name == CLOSED_DAY and now_ms < end_ms:
         raise Refused(
@@ -259,14 +275,14 @@ def _check_day(look: Look, name: str, day: date, begin_ms: int, end_ms: int) -> 
         raise Refused(RejectReason.NOT_READY, f"{day} has not started yet in the books service.")
 
 
-def has_place(asset: Asset) -> bool:
+def is_reportable_asset(asset: Asset) -> bool:
     """Return whether amounts of this asset can be expressed in an ISO 20022 message."""
     is_currency = len(asset.code) == 3 and currency_fault(asset.code) is None
     return is_currency and asset.exponent <= DECIMALS_MAX
 
 
 def _balances(
-    wish: _Wish, found: _Page, opening: int, closing: int, is_first: bool, is_last: bool
+    wish: _ReportSpec, found: _Page, opening: int, closing: int, is_first: bool, is_last: bool
 ) -> tuple[Balance, ...]:
     """Return a page's opening and closing balances, plus the available balance on the last page."""
     if wish.name == SINGLE:

@@ -24,7 +24,7 @@ def amount_of(message: Message, exponents: Mapping[str, int]) -> Amount | Verdic
                 "this payment.",
             )
         case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
-            return on_ledger(amount, exponents)
+            return to_ledger_amount(amount, exponents)
         case Initiation(batches=(batch,)) if batch.orders:
             order = batch.orders[0]
             if order.paid_in != order.amount.currency:
@@ -33,11 +33,11 @@ def amount_of(message: Message, exponents: Mapping[str, int]) -> Amount | Verdic
                     "Currency conversion is not supported. State the amount in the currency of "
                     "transfer.",
                 )
-            return on_ledger(order.amount, exponents)
+            return to_ledger_amount(order.amount, exponents)
     return broken("tried to pay a message that is not a payment", name=message.name)
 
 
-def on_ledger(amount: Amount, exponents: Mapping[str, int]) -> Amount | Verdict:
+def to_ledger_amount(amount: Amount, exponents: Mapping[str, int]) -> Amount | Verdict:
     """Convert an amount to the ledger's minor units, or return why the ledger cannot represent
     it.
     """

@@ -22,11 +22,16 @@ from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
-from tallystick.server.http.access_control import Gate
-from tallystick.server.http.error_responses import Voice
-from tallystick.server.http.metrics import metrics_answer
-from tallystick.server.http.middleware import PRINCIPAL, Front, Handler, make_frame
-from tallystick.server.http.openapi import OPENAPI, About, encode_document, openapi_document
+from tallystick.server.http.access_control import AccessControl
+from tallystick.server.http.error_responses import ErrorStyle
+from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.middleware import PRINCIPAL, Handler, MiddlewareParts, make_application
+from tallystick.server.http.openapi import (
+    OPENAPI,
+    ApiDescription,
+    encode_document,
+    openapi_document,
+)
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.server.http.version import release
@@ -36,18 +41,18 @@ from tallystick.services.iso.inbox import Inbox
 from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.peer_client import PATH
 from tallystick.services.iso.message_ids import payment_ids
-from tallystick.services.iso.metrics import Watch
-from tallystick.services.iso.responses import Answers
-from tallystick.services.iso.worker import Working
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.responses import GatewayResponses
+from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 XML: Final = "application/xml"
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 DECLARATION_END: Final = b"?>\n"
 
-VOICE: Final = Voice(
+VOICE: Final = ErrorStyle(
     failed="The gateway failed to process the request. See its log for the cause.",
     stopped="The gateway's database is unavailable, or the gateway is shutting down.",
     nothing_done="No part of the request was accepted.",
@@ -112,7 +117,7 @@ ROUTES: Final = (
     ),
     Route("openapi", "GET", "/openapi.json", None, "This OpenAPI document.", None),
 )
-ABOUT: Final = About(
+ABOUT: Final = ApiDescription(
     "Tallystick ISO 20022 gateway",
     "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
     MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
@@ -128,9 +133,9 @@ class ApiParts:
     database: Database
     intake: Intake
     inbox: Inbox
-    answers: Answers
-    working: Working
-    watch: Watch
+    answers: GatewayResponses
+    working: GatewayWorker
+    watch: GatewayMetrics
     registry: CollectorRegistry
     answer_s: float
     token_file: Path | None = None
@@ -139,15 +144,15 @@ class ApiParts:
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
 
 
-HUB: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
+GATEWAY_PARTS: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
 
 
-def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Application:
+def make_iso_app(parts: ApiParts, front: MiddlewareParts, passed: Handler) -> web.Application:
     """Create the gateway's web application. `passed` handles envelopes from other banks'
     gateways.
     """
     handlers: Mapping[str, Handler] = {
-        "iso_take": _take,
+        "iso_take": _submit_messages,
         "iso_answers": _answers,
         "iso_passed": passed,
         "healthz": _healthz,
@@ -156,13 +161,15 @@ def make_iso_app(parts: ApiParts, front: Front, passed: Handler) -> web.Applicat
         "openapi": _openapi,
     }
     gate = front.gate.granting(partial(_with_implied_scope, front.gate, parts.token_file))
-    app = make_frame(replace(front, gate=gate), ROUTES, handlers)
-    app[HUB] = parts
+    app = make_application(replace(front, gate=gate), ROUTES, handlers)
+    app[GATEWAY_PARTS] = parts
     app[OPENAPI] = encode_document(openapi_document(ROUTES, release(), ABOUT))
     return app
 
 
-def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principal) -> Principal:
+def _with_implied_scope(
+    gate: AccessControl, token_file: Path | None, principal: Principal
+) -> Principal:
     """Add the scope `gateway` to a `submit` token that has the same subject as the gateway's token.
 
     This keeps the bank's own tokens working if they were issued before that scope existed. The
@@ -180,27 +187,27 @@ def _with_implied_scope(gate: Gate, token_file: Path | None, principal: Principa
     return replace(principal, scopes=scopes | {Scope.GATEWAY})
 
 
-async def _take(request: web.Request) -> web.Response:
+async def _submit_messages(request: web.Request) -> web.Response:
     """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
-    parts = _own(request)
+    parts = _authorized_parts(request)
     taken = await parts.intake.take([await request.read()], is_request=True)
     if taken.bad is not None:
         refusal = await parts.answers.refuse_file(taken.bad, "request", in_folder=False)
         return web.Response(status=422, body=refusal, content_type=XML)
     parts.working.call()
-    found = await _known(parts, [*taken.repeated, *taken.numbers], parts.answer_s)
+    found = await _await_responses(parts, [*taken.repeated, *taken.numbers], parts.answer_s)
     return _xml(found)
 
 
 async def _answers(request: web.Request) -> web.Response:
     """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
-    parts, uetr = _own(request), request.match_info["uetr"]
+    parts, uetr = _authorized_parts(request), request.match_info["uetr"]
     try:
         keys = payment_ids(uetr.lower())
     except Refused as refused:
         raise Refused(RejectReason.BAD_REQUEST, refused.detail) from None
     rows = await parts.database.read(store.found, keys)
-    found = await _known(parts, [row.number for row in rows.values()], 0.0)
+    found = await _await_responses(parts, [row.number for row in rows.values()], 0.0)
     if not found and parts.status_from_ledger is not None:
         report = await parts.status_from_ledger(uetr.lower())
         found = [] if report is None else [report]
@@ -211,7 +218,7 @@ async def _answers(request: web.Request) -> web.Response:
     return _xml(found)
 
 
-async def _known(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:
+async def _await_responses(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:
     """Wait up to `seconds` for final responses to these messages, and report the rest as
     pending.
     """
@@ -221,7 +228,7 @@ async def _known(parts: ApiParts, numbers: Sequence[int], seconds: float) -> lis
         if rest_s <= 0:
             await parts.working.say_open(left)
             break
-        await parts.answers.wait(min(LOOK_S, rest_s))
+        await parts.answers.wait(min(POLL_INTERVAL_S, rest_s))
     answers = await parts.answers.of(numbers)
     return [content for number in numbers for _, content in answers.get(number, [])]
 
@@ -237,9 +244,9 @@ def _xml(answers: Sequence[bytes]) -> web.Response:
     return web.Response(body=whole, content_type=XML)
 
 
-def _own(request: web.Request) -> ApiParts:
+def _authorized_parts(request: web.Request) -> ApiParts:
     """Return the handlers' dependencies, after checking that the caller may act for this bank."""
-    parts, principal = request.app[HUB], request[PRINCIPAL]
+    parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.participant != parts.bank:
         raise Refused(
             RejectReason.FORBIDDEN,
@@ -259,18 +266,18 @@ async def _healthz(_: web.Request) -> web.Response:
 
 
 async def _readyz(request: web.Request) -> web.Response:
-    parts = request.app[HUB]
+    parts = request.app[GATEWAY_PARTS]
     trouble = parts.working.trouble or parts.inbox.trouble
     document = {"ready": not trouble, "missing": [trouble] if trouble else []}
     return web.json_response(document, status=503 if trouble else 200)
 
 
 async def _metrics(request: web.Request) -> web.Response:
-    parts, principal = request.app[HUB], request[PRINCIPAL]
+    parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
-        _own(request)
+        _authorized_parts(request)
     await parts.watch.look()
-    return metrics_answer(request, parts.registry)
+    return metrics_response(request, parts.registry)
 
 
 async def _openapi(request: web.Request) -> web.Response:

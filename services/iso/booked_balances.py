@@ -9,14 +9,14 @@ from typing import Final
 from sqlalchemy import func, not_, or_, select
 
 from tallystick.network.proofs.receipts import INTERIM, Status
-from tallystick.services.books.cursor import first_of, last_of
+from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.periods import height_at, time_of
-from tallystick.services.books.queries.running_totals import standing
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import Line
 
-WAITS_AT_MOST: Final = 2
+HOLD_PERIODS_MAX: Final = 2
 """Upper limit on the age of a held payment, in multiples of `max_validity_ms`. A hold lasts at most
 one such period and is resolved in one of the following blocks.
 """
@@ -30,7 +30,9 @@ def booked_minor(line: Line) -> int:
     return line.moved_minor or -line.asked_minor
 
 
-def count_unknown(look: Look, account: int, asset: int, first_height: int, last_height: int) -> int:
+def count_unknown(
+    look: ReadSnapshot, account: int, asset: int, first_height: int, last_height: int
+) -> int:
     """Return how many of an account's entries in these blocks this release cannot interpret."""
     entries, payments = look.tables.entries, look.tables.payments
     count = look.connection.scalar(
@@ -39,19 +41,21 @@ def count_unknown(look: Look, account: int, asset: int, first_height: int, last_
         .where(
             entries.c.account == account,
             entries.c.asset == asset,
-            entries.c.position.between(first_of(first_height), last_of(last_height)),
+            entries.c.position.between(
+                first_position_in(first_height), last_position_in(last_height)
+            ),
             not_(is_known(payments)),
         )
     )
     return count or 0
 
 
-def balances_after(look: Look, account: int, asset: int, height: int) -> tuple[int, int]:
+def balances_after(look: ReadSnapshot, account: int, asset: int, height: int) -> tuple[int, int]:
     """Return an account's booked and available balances after a block, in minor units."""
-    position = last_of(height)
-    spendable = standing(look, account, asset, position).balance_minor
-    longest_ms = WAITS_AT_MOST * look.genesis.parameters.max_validity_ms
-    oldest = first_of(height_at(look, time_of(look, height) - longest_ms))
+    position = last_position_in(height)
+    spendable = running_totals_at(look, account, asset, position).balance_minor
+    longest_ms = HOLD_PERIODS_MAX * look.genesis.parameters.max_validity_ms
+    oldest = first_position_in(height_at(look, time_of(look, height) - longest_ms))
     waits = look.tables.waits.c
     aside = look.connection.scalar(
         select(func.sum(waits.amount_minor)).where(

@@ -36,18 +36,20 @@ _NAMED: Final = re.compile(
     rb"<(Dbtr|Cdtr)><Pty><Nm>([^<]*)</Nm>.*?</\1>(?:<\1Acct><Id><IBAN>([^<]*))?", re.DOTALL
 )
 """Matches the payer or payee of an original payment that is quoted in a canonical document."""
-_BEHIND: Final = re.compile(rb"<(?:UltmtDbtr|UltmtCdtr|InitgPty)>(?:<Pty>)?<Nm>([^<]*)</Nm>")
+_INDIRECT_PARTY: Final = re.compile(
+    rb"<(?:UltmtDbtr|UltmtCdtr|InitgPty)>(?:<Pty>)?<Nm>([^<]*)</Nm>"
+)
 """Matches the name of an ultimate debtor, ultimate creditor or initiating party."""
 
 
-def people_in(
+def data_subjects_of(
     vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
 ) -> list[tuple[PersonId, ...]]:
     """Return the data subjects of each (content, canonical form) pair, registering any new ones."""
     living = vault.living(person for some in originals.values() for person in some)
     inherited, marks = [], []
     for content, canonical in messages:
-        known = [living.intersection(originals.get(each, ())) for each in uetrs_about(content)]
+        known = [living.intersection(originals.get(each, ())) for each in referenced_uetrs(content)]
         inherited.append(sorted(person for some in known for person in some))
         own = _marks(content)
         marks.append(own if known and all(known) else _with_named(own, canonical))
@@ -58,7 +60,7 @@ def people_in(
     ]
 
 
-def uetrs_about(content: Content) -> list[str]:
+def referenced_uetrs(content: Content) -> list[str]:
     """Return the UETRs of the earlier payments that a message refers to."""
     match content:
         case Return():
@@ -102,7 +104,7 @@ def _with_named(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
     for _, name, iban in _NAMED.findall(canonical) if b"<Pty>" in canonical else ():
         found.append([_name(name), iban_mark(iban.decode())] if iban else [_name(name)])
     had = {mark for each in found for mark in each}
-    behind = dict.fromkeys(map(_name, _BEHIND.findall(canonical)))
+    behind = dict.fromkeys(map(_name, _INDIRECT_PARTY.findall(canonical)))
     return found + [[name] for name in behind if name not in had]
 
 

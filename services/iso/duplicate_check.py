@@ -18,7 +18,7 @@ from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.payment_lookup import use_of_id
 from tallystick.services.iso.payment_status import (
     HELD,
@@ -37,9 +37,9 @@ from tallystick.wallet.errors import Unreachable, WalletError
 from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.submission.used_ids_bulk import perhaps_used
 
-ASK_S: Final = 5.0
+LOOKUP_TIMEOUT_S: Final = 5.0
 """Timeout for querying the nodes about one id."""
-TOGETHER: Final = 16
+CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups, for ids that need an individual query."""
 
 _BOOKS_BEHIND: Final = Verdict(
@@ -50,7 +50,7 @@ _BOOKS_BEHIND: Final = Verdict(
 
 
 @dataclass(frozen=True, slots=True)
-class Earlier:
+class EarlierTransaction:
     """The transaction that has used an id."""
 
     verdict: Verdict
@@ -69,7 +69,7 @@ class Earlier:
         return not (self.verdict.is_final or self.verdict.is_held)
 
 
-class PaidBefore:
+class DuplicateCheck:
     """Checks whether payment ids have been used on the ledger, using one wallet's token."""
 
     def __init__(self, wallet: Wallet, books: Books) -> None:
@@ -83,7 +83,7 @@ class PaidBefore:
 
     async def among(
         self, ids: Sequence[bytes], account: AccountId | None = None
-    ) -> dict[bytes, Earlier]:
+    ) -> dict[bytes, EarlierTransaction]:
         """Return the earlier transaction for each id that was used or may have been used.
 
         Ids that are missing from the result were never used. `account` defaults to the wallet's.
@@ -91,20 +91,24 @@ class PaidBefore:
         wallet = self._wallet
         account = account or wallet.account
         left = sorted(await perhaps_used(wallet.endpoints, wallet.checker, account, ids))
-        found: dict[bytes, Earlier] = {}
-        for at in range(0, len(left), TOGETHER):
-            some = left[at : at + TOGETHER]
+        found: dict[bytes, EarlierTransaction] = {}
+        for at in range(0, len(left), CONCURRENT_LOOKUPS_MAX):
+            some = left[at : at + CONCURRENT_LOOKUPS_MAX]
             ends = await asyncio.gather(*(self._one(account, id_) for id_ in some))
             for id_, end in zip(some, ends, strict=True):
                 if end is not None:
                     found[id_] = unknown(end.sentence) if isinstance(end, WalletError) else end
             if silent := next((end for end in ends if isinstance(end, Unreachable)), None):
-                return found | dict.fromkeys(left[at + TOGETHER :], unknown(silent.sentence))
+                return found | dict.fromkeys(
+                    left[at + CONCURRENT_LOOKUPS_MAX :], unknown(silent.sentence)
+                )
         return found
 
-    async def _one(self, account: AccountId, id_: bytes) -> Earlier | WalletError | None:
+    async def _one(self, account: AccountId, id_: bytes) -> EarlierTransaction | WalletError | None:
         try:
-            found = await self._wallet.used_ids.outcome_ever(account, PaymentId(id_), ASK_S)
+            found = await self._wallet.used_ids.outcome_ever(
+                account, PaymentId(id_), LOOKUP_TIMEOUT_S
+            )
         except WalletError as error:
             return error
         if not isinstance(found, NoOutcome):
@@ -114,9 +118,11 @@ class PaidBefore:
         try:
             return await self._books.ask(self._booked, account, id_)
         except Refused:
-            return Earlier(_BOOKS_BEHIND)
+            return EarlierTransaction(_BOOKS_BEHIND)
 
-    def _booked(self, look: Look, account: AccountId, id_: bytes) -> Earlier | None:
+    def _booked(
+        self, look: ReadSnapshot, account: AccountId, id_: bytes
+    ) -> EarlierTransaction | None:
         """Look up an id in the bank's books database.
 
         The database may lag only by blocks so recent that the ledger still reserves their ids.
@@ -126,7 +132,7 @@ class PaidBefore:
         if use is None:
             behind_ms = wallet.now_ms() - look.as_of.time_ms
             is_behind = behind_ms > wallet.terms.max_validity_ms // 2
-            return Earlier(_BOOKS_BEHIND) if is_behind else None
+            return EarlierTransaction(_BOOKS_BEHIND) if is_behind else None
         note = (use.request or b"") if use.payee == account else b""
         if use.status == Status.SETTLED:
             verdict = Verdict(SETTLED, entry=str(place_at(use.position)))
@@ -134,25 +140,25 @@ class PaidBefore:
             verdict = HELD
         else:
             verdict = refusal_in(note) or rejected(BY_NUMBER[use.reason])
-        return Earlier(verdict, use.payee, use.asset, use.amount_minor, note)
+        return EarlierTransaction(verdict, use.payee, use.asset, use.amount_minor, note)
 
 
-def unknown(why: str) -> Earlier:
+def unknown(why: str) -> EarlierTransaction:
     """Return the result for an id whose use could not be determined."""
-    return Earlier(Verdict(OPEN, None, why))
+    return EarlierTransaction(Verdict(OPEN, None, why))
 
 
-def earlier_of(outcome: ReceiptOutcome) -> Earlier:
+def earlier_of(outcome: ReceiptOutcome) -> EarlierTransaction:
     """Summarize the transaction in an outcome's receipt."""
     signed = decode(present(outcome.receipt, "the outcome has no receipt").transaction)
     note = note_of(signed)
-    verdict = refusal_in(note) or verdict_on(outcome)
+    verdict = refusal_in(note) or status_for_outcome(outcome)
     if not isinstance(signed, MovesMoney):
-        return Earlier(verdict)
-    return Earlier(verdict, signed.creditor, signed.asset, signed.amount_minor, note)
+        return EarlierTransaction(verdict)
+    return EarlierTransaction(verdict, signed.creditor, signed.asset, signed.amount_minor, note)
 
 
-def verdict_on(outcome: ReceiptOutcome) -> Verdict:
+def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
     """Convert a ledger outcome to the ISO 20022 status to report to the sender."""
     match outcome:
         case Settled():

@@ -12,11 +12,11 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, I
 
 FUTURE_DATE: Final = "DT04"
 """The ISO 20022 reason code for "future date not supported"."""
-CLOCKS_DIFFER: Final = timedelta(seconds=60)
+CLOCK_SKEW_MAX: Final = timedelta(seconds=60)
 """How far in the future a requested time may be, to allow for skew in the sender's clock."""
 
 
-def too_early(message: Message, now: datetime) -> Fault | None:
+def future_date_error(message: Message, now: datetime) -> Fault | None:
     """Return a validation error if the message is a future-dated payment, otherwise None.
 
     `now` must be in the network's time zone.
@@ -49,7 +49,7 @@ def _is_ahead(said: str, now: datetime) -> bool:
     day, clock = date.fromisoformat(said[:10]), said.partition("T")[2]
     if not clock:
         return day > now.date()
-    return _ahead_by(day, clock, now) > CLOCKS_DIFFER
+    return _ahead_by(day, clock, now) > CLOCK_SKEW_MAX
 
 
 def _ahead_by(day: date, clock: str, now: datetime) -> timedelta:

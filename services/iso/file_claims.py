@@ -14,7 +14,11 @@ from typing import Final
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.duplicate_check import ASK_S, Earlier, PaidBefore
+from tallystick.services.iso.duplicate_check import (
+    LOOKUP_TIMEOUT_S,
+    DuplicateCheck,
+    EarlierTransaction,
+)
 from tallystick.services.iso.message_ids import file_key_of
 from tallystick.services.iso.order_files import payments_hash
 from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
@@ -34,7 +38,7 @@ class FileClaims:
     """Claims the `MsgId` of pain.001 files on the ledger, and checks earlier claims."""
 
     def __init__(
-        self, before: PaidBefore, refusals: Refusals, database: Database, vault: Vault
+        self, before: DuplicateCheck, refusals: Refusals, database: Database, vault: Vault
     ) -> None:
         self._before = before
         self._refusals = refusals
@@ -50,7 +54,7 @@ class FileClaims:
         """
         keys = [file_key_of(summary) for summary in summaries]
         try:
-            async with asyncio.timeout(ASK_S):
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 found = await self._before.among(keys)
         except TimeoutError:
             return None
@@ -84,7 +88,7 @@ def _note(summary: Message) -> bytes:
     return _CLAIM + payments_hash(summary)
 
 
-def _verdict(claim: Earlier, note: bytes) -> Verdict | None:
+def _verdict(claim: EarlierTransaction, note: bytes) -> Verdict | None:
     """Return None if the claim has this note, PDNG if the claim is unknown, otherwise a
     rejection.
     """

@@ -22,7 +22,7 @@ _STATUS: Final = re.compile("<TxSts>([A-Z]{4})</TxSts>")
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class GatewayResponse:
     """The gateway's response to a submitted file."""
 
     text: str
@@ -35,7 +35,7 @@ class Said:
         return set(_STATUS.findall(self.text))
 
 
-def send(config: IsoConfig, file: Path) -> Said:
+def send(config: IsoConfig, file: Path) -> GatewayResponse:
     """Submit a file to the gateway and return its response.
 
     Raises:
@@ -70,4 +70,4 @@ def send(config: IsoConfig, file: Path) -> Said:
     text = body.decode()
     if status not in (200, 422):
         raise OperationalError(f"the gateway returned HTTP {status}: {text[:500]}")
-    return Said(text, status == 200)
+    return GatewayResponse(text, status == 200)

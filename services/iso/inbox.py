@@ -22,11 +22,11 @@ import structlog
 
 from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.iso.intake import Bad, Intake
+from tallystick.services.iso.intake import FileRejection, Intake
 from tallystick.services.iso.open_files import Writer, writer_of
-from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.responses import GatewayResponses
 
-LOOK_S: Final = 0.5
+SCAN_INTERVAL_S: Final = 0.5
 """Interval between two scans of the folder."""
 WRITER_WAIT_S: Final = 60.0
 """How long to wait for a writer to close an unchanged file. Some senders never close it."""
@@ -63,7 +63,7 @@ class Inbox:
         self,
         folder: Path,
         intake: Intake,
-        answers: Answers,
+        answers: GatewayResponses,
         call: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -90,7 +90,7 @@ class Inbox:
         """Poll the folder until cancelled."""
         while True:
             await self.look()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(SCAN_INTERVAL_S)
 
     async def look(self) -> None:
         """Process the files that are ready. A file that fails does not delay the others."""
@@ -167,7 +167,7 @@ class Inbox:
         log.info("file accepted", messages=taken.new, repeated=len(taken.repeated))
         return True
 
-    async def _reject(self, file: Path, stamp: Stamp, bad: Bad) -> bool:
+    async def _reject(self, file: Path, stamp: Stamp, bad: FileRejection) -> bool:
         """Reject a file with an admi.002, or return False if its upload may be unfinished."""
         if _stamp(file) != stamp:
             return False

@@ -17,9 +17,9 @@ import structlog
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.status_writer import (
     Writer,
-    not_readable,
     payment_status,
     recall_resolution,
+    rejection_file,
     status_in,
 )
 from tallystick.network.iso20022.values import (
@@ -34,19 +34,19 @@ from tallystick.network.wire.errors import Refused, broken
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store
 from tallystick.services.iso.account_reports import Reporter
-from tallystick.services.iso.interbank.sender import NotHanded, Told
-from tallystick.services.iso.message_ids import answer_number, payment_id, payment_ids
+from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundNotice
+from tallystick.services.iso.message_ids import payment_id, payment_ids, response_message_id
 from tallystick.services.iso.payment_lookup import settled
-from tallystick.services.iso.payment_processor import Ledger, Paying
+from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
 from tallystick.services.iso.recall_responses import DECLINED, notices_for, refusal_of, refusal_text
-from tallystick.services.iso.report_requests import reports_asked
-from tallystick.services.iso.responses import Answers, Reply
+from tallystick.services.iso.report_requests import requested_reports
+from tallystick.services.iso.responses import GatewayResponses, Reply
 from tallystick.services.iso.stored_messages import unsealed
 from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
-NEVER_CAME: Final = (
+UNKNOWN_UETR_TEXT: Final = (
     "No payment with this UETR has been received. It is safe to resend it: it is paid at most once."
 )
 COVERED: Final = "AG03"
@@ -63,13 +63,15 @@ NO_REPORT: Final = "No report is available: the account has never held a currenc
 log = structlog.get_logger("iso")
 
 
-class Telling(Protocol):
-    """Forwards messages about settled payments to other banks. See `Passing.tell`."""
+class NoticeSender(Protocol):
+    """Forwards messages about settled payments to other banks. See `InterbankSender.tell`."""
 
-    async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]: ...
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]: ...
 
 
-class Found(NamedTuple):
+class FoundPayment(NamedTuple):
     """A payment that was found in the store or on the ledger."""
 
     key: bytes
@@ -87,7 +89,7 @@ class Resolution(NamedTuple):
 
 
 @dataclass(slots=True)
-class Answered:
+class InquiryResults:
     """The results of processing a batch of inquiries."""
 
     final: list[Reply] = field(default_factory=list)
@@ -99,24 +101,24 @@ class Answered:
 
 
 @dataclass(frozen=True, slots=True)
-class Asking:
+class InquiryHandler:
     """Answers status requests, recalls and report requests. Implements `Asked`."""
 
     vault: Vault
-    answers: Answers
+    answers: GatewayResponses
     reporter: Reporter
     ledger: Ledger
-    paying: Paying
-    telling: Telling | None
+    paying: PaymentProcessor
+    telling: NoticeSender | None
     by: Writer
     account: bytes
     """The ledger account that the gateway pays from."""
 
-    async def answer(self, asked: Sequence[tuple[store.Row, Message]]) -> Answered:
+    async def answer(self, asked: Sequence[tuple[store.Row, Message]]) -> InquiryResults:
         """Process a batch of non-payment messages and return the responses that are available
         now.
         """
-        answered = Answered()
+        answered = InquiryResults()
         for row, message in asked:
             try:
                 await self._answer(row, message, answered)
@@ -125,7 +127,7 @@ class Asking:
                 answered.later.append(row.number)
         return answered
 
-    async def _answer(self, row: store.Row, message: Message, answered: Answered) -> None:
+    async def _answer(self, row: store.Row, message: Message, answered: InquiryResults) -> None:
         match message.content:
             case StatusRequest() as request:
                 answered.final += await self._statuses(row, message, request)
@@ -142,7 +144,11 @@ class Asking:
                 answered.silent.append(row.number)
 
     async def _pass_on(
-        self, row: store.Row, message: Message, resolution: RecallResolution, answered: Answered
+        self,
+        row: store.Row,
+        message: Message,
+        resolution: RecallResolution,
+        answered: InquiryResults,
     ) -> None:
         """Send a camt.029 to the payer's bank. It is answered only if it cannot be delivered."""
         reporter, error = self.reporter, None
@@ -159,24 +165,26 @@ class Asking:
         if error is None:
             answered.silent.append(row.number)
             return
-        number, about = answer_number(row.key, "undelivered"), message.reference or ""
-        content = not_readable(
-            self.by, about, "NARR", error, None, _came(row), number, message.header
+        number, about = response_message_id(row.key, "undelivered"), message.reference or ""
+        content = rejection_file(
+            self.by, about, "NARR", error, None, _received_at(row), number, message.header
         )
         answered.final.append(Reply(row, REJECTED, number, content))
 
     async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
         """Return the requested reports, or an admi.002 if there are none."""
-        files = [file async for file in reports_asked(self.reporter, message, _came(row))]
+        files = [
+            file async for file in requested_reports(self.reporter, message, _received_at(row))
+        ]
         replies = [
-            Reply(row, "RPRT", answer_number(row.key, str(place)), file.content)
+            Reply(row, "RPRT", response_message_id(row.key, str(place)), file.content)
             for place, file in enumerate(files)
         ]
         if replies:
             return replies
-        number, about = answer_number(row.key, "none"), message.reference or ""
-        content = not_readable(
-            self.by, about, "NARR", NO_REPORT, None, _came(row), number, message.header
+        number, about = response_message_id(row.key, "none"), message.reference or ""
+        content = rejection_file(
+            self.by, about, "NARR", NO_REPORT, None, _received_at(row), number, message.header
         )
         return [Reply(row, "RPRT", number, content)]
 
@@ -187,10 +195,17 @@ class Asking:
         replies = []
         for place, asked in enumerate(request.payments, 1):
             found = await self._payment(asked.original)
-            said = Verdict(OPEN, None, NEVER_CAME) if found is None else found.verdict
-            number = answer_number(row.key, str(place))
+            said = Verdict(OPEN, None, UNKNOWN_UETR_TEXT) if found is None else found.verdict
+            number = response_message_id(row.key, str(place))
             content = payment_status(
-                self.by, message, place, said.status, said.reason, said.text, _came(row), number
+                self.by,
+                message,
+                place,
+                said.status,
+                said.reason,
+                said.text,
+                _received_at(row),
+                number,
             )
             replies.append(Reply(row, "STAT", number, content))
         return replies
@@ -203,8 +218,8 @@ class Asking:
         decided = all(each.status in DECIDED for each in found)
         replies = []
         for place, each in enumerate(found, 1):
-            number = answer_number(row.key, f"{place} {decided}")
-            content = recall_resolution(self.by, message, place, *each, _came(row), number)
+            number = response_message_id(row.key, f"{place} {decided}")
+            content = recall_resolution(self.by, message, place, *each, _received_at(row), number)
             replies.append(Reply(row, each.status if decided else "PDCR", number, content))
         return replies
 
@@ -223,9 +238,9 @@ class Asking:
             return Resolution("RJCR", "NARR", "This UETR was used for a different payment.")
         if said.status == REJECTED:
             return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
-        return await self._asked_back(row, message, key, recalled)
+        return await self._request_return(row, message, key, recalled)
 
-    async def _cancelled(self, found: Found, uetr: str) -> tuple[bytes, Verdict]:
+    async def _cancelled(self, found: FoundPayment, uetr: str) -> tuple[bytes, Verdict]:
         """Cancel a payment on the ledger if that is still possible, and return its id and
         status.
         """
@@ -242,7 +257,7 @@ class Asking:
                 return key, await self._current(row)
         return key, earlier.verdict
 
-    async def _asked_back(
+    async def _request_return(
         self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment
     ) -> Resolution:
         """Ask the payee's bank to return a settled payment, unless it has already returned or
@@ -267,7 +282,7 @@ class Asking:
             refusal = await refusal_of(books.database, self.vault, bank, key, recalled, row.came_ms)
             if refusal is not None:
                 return Resolution(DECLINED, refusal.code or "NARR", refusal_text(refusal))
-            (why,) = await self.telling.tell(bank, [Told(row.key, key, message)])
+            (why,) = await self.telling.tell(bank, [OutboundNotice(row.key, key, message)])
             if why is not None and why.is_final:
                 text = f"The payee's bank rejected the recall: {why.sentence}"
                 return Resolution("RJCR", "NARR", text)
@@ -287,10 +302,10 @@ class Asking:
         if found is None:
             return None
         said = found.verdict
-        number = answer_number(found.key, f"ledger {said.status}")
+        number = response_message_id(found.key, f"ledger {said.status}")
         return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
 
-    async def _payment(self, original: Original) -> Found | None:
+    async def _payment(self, original: Original) -> FoundPayment | None:
         """Return the payment that `original` refers to, with its current status.
 
         A customer payment, its cover and its return share a UETR, so the original message name
@@ -305,7 +320,7 @@ class Asking:
         others = [each for each in found if not name or of_return not in (meant, each.key)]
         return next(iter(named or others), None)
 
-    async def _payments(self, keys: Sequence[bytes]) -> list[Found]:
+    async def _payments(self, keys: Sequence[bytes]) -> list[FoundPayment]:
         """Return the payments with these ids. The store is trusted only for final responses."""
         rows = await self.reporter.books.database.read(store.found, keys)
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
@@ -315,9 +330,11 @@ class Asking:
         for key in keys:
             if (row := rows.get(key)) is not None:
                 said = _verdict_in(answers.get(row.number, ()))
-                found.append(Found(key, said if said.is_final else await self._current(row), row))
+                found.append(
+                    FoundPayment(key, said if said.is_final else await self._current(row), row)
+                )
             elif key in used:
-                found.append(Found(key, used[key].verdict, None))
+                found.append(FoundPayment(key, used[key].verdict, None))
         return found
 
     async def _current(self, row: store.Row) -> Verdict:
@@ -337,7 +354,7 @@ def _verdict_in(answers: Sequence[tuple[str, bytes]]) -> Verdict:
     return Verdict(OPEN)
 
 
-def _came(row: store.Row) -> datetime:
+def _received_at(row: store.Row) -> datetime:
     """Return when the message was received. Responses use this time so that they are
     reproducible.
     """

@@ -17,10 +17,10 @@ from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, read_in_parts
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.execution_dates import FUTURE_DATE, too_early
+from tallystick.services.iso.execution_dates import FUTURE_DATE, future_date_error
 from tallystick.services.iso.interbank.original_payments import originals_of
 from tallystick.services.iso.legacy_orders import LegacyOrders, index_legacy_orders
-from tallystick.services.iso.message_ids import key_of, key_of_other_content, said_in
+from tallystick.services.iso.message_ids import duplicate_hash, key_of, key_of_other_content
 from tallystick.services.iso.order_files import (
     REUSED_ID,
     REUSED_ID_TEXT,
@@ -32,7 +32,7 @@ from tallystick.services.iso.stored_messages import New, rows_for, unsealed
 from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
-TOGETHER: Final = 500
+MESSAGES_PER_TRANSACTION: Final = 500
 """Number of messages stored per database transaction."""
 REPEATED_MAX: Final = 100_000
 """Maximum number of duplicate messages that are recorded for one file."""
@@ -43,7 +43,7 @@ INVALID_FILE: Final = "FF01"
 
 
 @dataclass(frozen=True, slots=True)
-class Bad:
+class FileRejection:
     """The reason why a whole file was rejected."""
 
     reference: str
@@ -57,7 +57,7 @@ class Bad:
 
 
 @dataclass(slots=True)
-class Taken:
+class IntakeResult:
     """The result of reading one file."""
 
     file: int
@@ -68,11 +68,11 @@ class Taken:
     """Row numbers of the new messages. Set only for an HTTP request."""
     repeated: list[int] = field(default_factory=list)
     """Row numbers of earlier messages that this file repeats with the same content."""
-    bad: Bad | None = None
+    bad: FileRejection | None = None
 
 
 class _BadFile(Exception):
-    def __init__(self, bad: Bad) -> None:
+    def __init__(self, bad: FileRejection) -> None:
         super().__init__(bad.sentence)
         self.bad = bad
 
@@ -112,16 +112,16 @@ class Intake:
         await self._database.keep(store.drop_unreleased)
         await index_legacy_orders(self._database, self._vault)
 
-    async def take(self, pieces: Iterable[bytes], is_request: bool = False) -> Taken:
+    async def take(self, pieces: Iterable[bytes], is_request: bool = False) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
-        If the file is invalid, nothing is stored and `Taken.bad` gives the reason. Set `is_request`
+        If the file is invalid, nothing is stored and `IntakeResult.bad` gives the reason. Set `is_request`
         if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._turn:
             if self._unfinished is not None:
                 await self._database.keep(store.drop, self._unfinished)
-            taken = Taken(randbits(62))
+            taken = IntakeResult(randbits(62))
             self._unfinished = taken.file
             try:
                 await self._read(pieces, taken)
@@ -132,11 +132,13 @@ class Intake:
                 await asyncio.shield(self._database.keep(store.drop, taken.file))
                 if not isinstance(error, _BadFile | Unreadable):
                     raise
-                taken.bad = error.bad if isinstance(error, _BadFile) else Bad("", error.sentence)
+                taken.bad = (
+                    error.bad if isinstance(error, _BadFile) else FileRejection("", error.sentence)
+                )
             self._unfinished = None
             return taken
 
-    async def _read(self, pieces: Iterable[bytes], taken: Taken) -> None:
+    async def _read(self, pieces: Iterable[bytes], taken: IntakeResult) -> None:
         messages = with_summaries(read_in_parts(pieces))
         legacy = LegacyOrders(self._database, self._known)
         now = datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
@@ -152,9 +154,11 @@ class Intake:
             if files and self._reused is not None and (file := await self._reused(files)):
                 raise _reused_id(file)
             if known or len(keys) < len(some):
-                new = await asyncio.to_thread(_sorted, new, some, known, taken)
+                new = await asyncio.to_thread(_without_duplicates, new, some, known, taken)
                 others = await self._known({each.key for each in new} - keys)
-                taken.repeated += [row.number for row, _ in others.values() if _counts(row, taken)]
+                taken.repeated += [
+                    row.number for row, _ in others.values() if _is_recordable_duplicate(row, taken)
+                ]
                 new = [each for each in new if each.key not in others]
             await self._database.write(store.add, taken.file, new, self._now_ms())
 
@@ -174,19 +178,19 @@ class Intake:
         return {row.key: (row, message) for row, message in opened if message is not None}
 
 
-def _sorted(
-    new: Sequence[New], messages: Sequence[Message], known: Known, taken: Taken
+def _without_duplicates(
+    new: Sequence[New], messages: Sequence[Message], known: Known, taken: IntakeResult
 ) -> list[New]:
     """Filter out duplicates. A message that reuses a key with different content gets a new key."""
-    hashes = {key: said_in(message) for key, (_, message) in known.items()}
+    hashes = {key: duplicate_hash(message) for key, (_, message) in known.items()}
     left: dict[bytes, New] = {}
     for each, message in zip(new, messages, strict=True):
-        said = said_in(message)
+        said = duplicate_hash(message)
         if each.key not in hashes:
             hashes[each.key] = said
             left[each.key] = each
         elif hashes[each.key] == said:
-            if each.key in known and _counts(row := known[each.key][0], taken):
+            if each.key in known and _is_recordable_duplicate(row := known[each.key][0], taken):
                 taken.repeated.append(row.number)
         elif is_summary(message):
             raise _reused_id(message)
@@ -197,10 +201,12 @@ def _sorted(
 
 
 def _reused_id(summary: Message) -> _BadFile:
-    return _BadFile(Bad(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID))
+    return _BadFile(
+        FileRejection(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID)
+    )
 
 
-def _counts(row: store.Row, taken: Taken) -> bool:
+def _is_recordable_duplicate(row: store.Row, taken: IntakeResult) -> bool:
     """Return whether to record a stored message as a duplicate.
 
     Only released messages are recorded, since a message repeated within one file has one response.
@@ -210,14 +216,16 @@ def _counts(row: store.Row, taken: Taken) -> bool:
 
 def _next(messages: Iterator[Message], now: datetime) -> list[Message]:
     """Return the next batch of a file's messages, raising `_BadFile` at the first invalid one."""
-    some = list(islice(messages, TOGETHER))
+    some = list(islice(messages, MESSAGES_PER_TRANSACTION))
     for message in some:
         if message.faults:
             fault = message.faults[0]
             more = len(message.faults) - 1 + message.faults_more
             sentence = str(fault) + (f" Further errors: {more}." if more else "")
-            raise _BadFile(Bad(message.reference or "", sentence, fault.element, message))
-        if early := too_early(message, now):
+            raise _BadFile(FileRejection(message.reference or "", sentence, fault.element, message))
+        if early := future_date_error(message, now):
             reference = message.reference or ""
-            raise _BadFile(Bad(reference, str(early), early.element, message, FUTURE_DATE))
+            raise _BadFile(
+                FileRejection(reference, str(early), early.element, message, FUTURE_DATE)
+            )
     return some

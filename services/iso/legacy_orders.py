@@ -17,7 +17,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Initiation
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import file_key_of, legacy_key_of, said_in, uetr_in
+from tallystick.services.iso.message_ids import duplicate_hash, file_key_of, legacy_key_of, uetr_in
 from tallystick.services.iso.order_files import Known
 from tallystick.services.iso.stored_messages import New, unsealed
 from tallystick.services.iso.tables import LEGACY_ORDERS
@@ -108,8 +108,10 @@ class LegacyOrders:
 
 def _same_order(order: Message, keys: Iterable[bytes], known: Known) -> bytes | None:
     """Return the first of `keys` under which the store has this order."""
-    said = said_in(order)
-    return next((key for key in keys if key in known and said_in(known[key][1]) == said), None)
+    said = duplicate_hash(order)
+    return next(
+        (key for key in keys if key in known and duplicate_hash(known[key][1]) == said), None
+    )
 
 
 def _unindexed(connection: Connection) -> list[bytes]:

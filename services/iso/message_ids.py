@@ -24,7 +24,7 @@ from tallystick.network.proofs.payment_details import id_from_uetr
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import broken
 
-PAYING: Final = {
+PAYMENT_CONTENT_TYPES: Final = {
     "pacs.008.001.08": CustomerTransfer,
     "pacs.009.001.08": BankTransfer,
     "pacs.004.001.09": Return,
@@ -42,11 +42,11 @@ _ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
 """An order is the same whoever submits it and whenever the file was created."""
 
 
-def pays(message: Message) -> bool:
+def is_payment_message(message: Message) -> bool:
     """Return whether a stored message is a single payment. A pain.001 is not, but its orders
     are.
     """
-    return message.name in PAYING and bool(message.canonical)
+    return message.name in PAYMENT_CONTENT_TYPES and bool(message.canonical)
 
 
 def key_of(message: Message) -> bytes:
@@ -103,16 +103,16 @@ def keys_of(message: Message) -> tuple[bytes, ...]:
 def _key(name: str, sender: str, message_id: str, order: int) -> bytes:
     key = _MESSAGE.hash(repr((name, sender, message_id, order)).encode())
     # An order without a UETR is sent with a derived one, which returns and recalls then refer to.
-    return payment_id(name, uetr_for(key)) if order else key
+    return payment_id(name, derived_uetr(key)) if order else key
 
 
-def said_in(message: Message) -> bytes:
+def duplicate_hash(message: Message) -> bytes:
     """Return a content hash that is equal for a message and its retransmission.
 
     A payment's message id and creation time are ignored. Many systems regenerate them for each
     attempt, and would pay again if they received RJCT.
     """
-    if not pays(message):
+    if not is_payment_message(message):
         return message.content_hash
     stamp = _ORDER_HEADER if message.order else _STAMP
     return _OTHER.hash(stamp.sub(b"", message.canonical, count=1))
@@ -130,7 +130,7 @@ def payment_ids(uetr: str) -> list[bytes]:
     """Return the ledger ids that a UETR can have: as a customer payment, bank transfer or
     return.
     """
-    return list(dict.fromkeys(payment_id(name, uetr) for name in PAYING))
+    return list(dict.fromkeys(payment_id(name, uetr) for name in PAYMENT_CONTENT_TYPES))
 
 
 def uetr_in(message: Message) -> str | None:
@@ -145,7 +145,7 @@ def uetr_in(message: Message) -> str | None:
     return None
 
 
-def uetr_for(key: bytes) -> str:
+def derived_uetr(key: bytes) -> str:
     """Derive a deterministic UETR from the key of a payment that has none."""
     bare = UUID(bytes=key[16:32])
     return str(UUID(int=bare.int, version=4))
@@ -155,10 +155,10 @@ def key_of_other_content(key: bytes, message: Message) -> bytes:
     """Return a separate key for a message that reuses an earlier one's key with different
     content.
     """
-    return _OTHER.hash(key + said_in(message))
+    return _OTHER.hash(key + duplicate_hash(message))
 
 
-def answer_number(key: bytes, which: str) -> str:
+def response_message_id(key: bytes, which: str) -> str:
     """Return the 32-character message id of a response. A regenerated response gets the same id."""
     return _ANSWER.hash(key + which.encode()).hex()[:32]
 

@@ -16,10 +16,10 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.services.iso import store as taken_messages
 from tallystick.services.iso.interbank import store
-from tallystick.services.iso.interbank.envelope import Passed
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.interbank.store import Key, Side, State
-from tallystick.services.iso.message_ids import PAYING
-from tallystick.services.iso.report_entries import Paid
+from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES
+from tallystick.services.iso.report_entries import ReportedPayment
 from tallystick.services.iso.stored_messages import unsealed
 from tallystick.services.personal_data.identifiers import account_mark
 from tallystick.services.personal_data.payee_directory import account_for, find
@@ -43,8 +43,8 @@ class StoredMessages:
     """
 
     def messages(
-        self, connection: Connection, payments: Collection[Paid]
-    ) -> Mapping[Paid, tuple[Message, int]]:
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, tuple[Message, int]]:
         """Return the stored message of each payment, whether from this bank or from another
         bank.
         """
@@ -52,11 +52,15 @@ class StoredMessages:
         return taken | self._shared(connection, [each for each in payments if each not in taken])
 
     def _taken(
-        self, connection: Connection, payments: Collection[Paid]
-    ) -> dict[Paid, tuple[Message, int]]:
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> dict[ReportedPayment, tuple[Message, int]]:
         """Return the messages that this bank submitted to its gateway for these payments."""
         own = {each.id: each for each in payments if each.payer == self.paying}
-        rows = [row for row in taken_messages.found(connection, own).values() if row.name in PAYING]
+        rows = [
+            row
+            for row in taken_messages.found(connection, own).values()
+            if row.name in PAYMENT_CONTENT_TYPES
+        ]
         messages = unsealed(self.vault, [(row.people, row.sealed) for row in rows])
         return {
             own[row.key]: (message, 1)
@@ -65,8 +69,8 @@ class StoredMessages:
         }
 
     def _shared(
-        self, connection: Connection, payments: Collection[Paid]
-    ) -> dict[Paid, tuple[Message, int]]:
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> dict[ReportedPayment, tuple[Message, int]]:
         """Return the messages that were exchanged with other banks' gateways for these payments."""
         keys = {key: paid for paid in payments if (key := self._key(paid)) is not None}
         rows = [
@@ -81,7 +85,7 @@ class StoredMessages:
                 found[paid] = kept[1], 1
         return found
 
-    def _key(self, paid: Paid) -> Key | None:
+    def _key(self, paid: ReportedPayment) -> Key | None:
         """Return the key of a payment's interbank message, or None if no other bank is involved."""
         if paid.payer_bank == self.bank and paid.payee_bank not in (None, self.bank):
             return Key(Side.GIVEN, paid.payee_bank or 0, paid.id)
@@ -116,7 +120,7 @@ class StoredMessages:
         )
 
 
-def _amount_of(paid: Paid) -> Amount:
+def _amount_of(paid: ReportedPayment) -> Amount:
     return Amount(paid.asset, paid.amount_minor)
 
 
@@ -130,7 +134,7 @@ def _amount(message: Message) -> Amount | None:
     return None
 
 
-def _is_of(passed: Passed, paid: Paid) -> bool:
+def _is_of(passed: AnnouncedPayment, paid: ReportedPayment) -> bool:
     """Return whether an announcement matches this payment in full, not only in its id."""
     said = passed.payment, passed.payer, passed.payee, passed.asset, passed.amount_minor
     return said == (paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor)

@@ -9,7 +9,7 @@ from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 
 
-class Watch:
+class GatewayMetrics:
     """The gateway's Prometheus metrics."""
 
     def __init__(

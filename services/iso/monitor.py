@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.identity import credential_error
-from tallystick.services.iso.worker import Working
+from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.client import Wallet
 
 EVERY_S: Final = 5.0
@@ -28,7 +28,7 @@ class Monitor:
 
     database: Database
     wallet: Wallet
-    working: Working
+    working: GatewayWorker
     holder: bytes
     now_ms: Callable[[], int]
 

@@ -15,19 +15,19 @@ import structlog
 from tallystick.network.iso20022.camt_writer import SINGLE, Money, Report, report_file
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.books.queries.filters import LIMIT_MAX, Wanted
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.payments import entries
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.reader import pause, retry
 from tallystick.services.books.view_models import Line
-from tallystick.services.iso.account_reports import Reporter, ReportFile, has_place
+from tallystick.services.iso.account_reports import Reporter, ReportFile, is_reportable_asset
 from tallystick.services.iso.report_entries import entries_of
 
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
-TOGETHER_MAX: Final = 1_000
+ENTRIES_PER_BATCH: Final = 1_000
 """Number of entries per batch. A batch is synced to disk together."""
-AGAIN_S: Final = 1.0
+RETRY_S: Final = 1.0
 """Delay before retrying after an error."""
 
 log = structlog.get_logger("iso")
@@ -70,12 +70,12 @@ class Notifier:
         entries.
         """
         while not self.ending.is_set():
-            progressed = await retry(self.step, self._blocked, AGAIN_S, self.ending)
+            progressed = await retry(self.step, self._blocked, RETRY_S, self.ending)
             self._waits = ""
             if not progressed:
                 if once:
                     return
-                await pause(LOOK_S, self.ending)
+                await pause(POLL_INTERVAL_S, self.ending)
 
     def _blocked(self, why: str) -> None:
         """Log why notifications are blocked, once per reason."""
@@ -105,15 +105,15 @@ class Notifier:
         await self.outbox.put(files, until)
         return True
 
-    def _after(self, look: Look, place: Place) -> tuple[list[ReportFile], Place]:
+    def _after(self, look: ReadSnapshot, place: Place) -> tuple[list[ReportFile], Place]:
         """Return the next notifications after `place`, and the position that they cover."""
         newest = _newest(look)
         if newest <= place:
             return [], place
         reporter = self.reporter
         lines: list[Line] = []
-        wanted: Wanted | None = Wanted(after=place, newest_first=False, limit=LIMIT_MAX)
-        while wanted is not None and len(lines) < TOGETHER_MAX:
+        wanted: PaymentQuery | None = PaymentQuery(after=place, newest_first=False, limit=LIMIT_MAX)
+        while wanted is not None and len(lines) < ENTRIES_PER_BATCH:
             page = entries(look, reporter.viewer, wanted)
             lines += page.lines
             wanted = wanted.next(page)
@@ -123,7 +123,7 @@ class Notifier:
         found = []
         for booked in entries_of(look, reporter.known, lines, reporter.zone):
             line, entry = booked.line, booked.entry
-            if not has_place(line.asset):
+            if not is_reportable_asset(line.asset):
                 continue
             owner = sha256(network + line.account).hexdigest()[:6]
             message_id = f"054-{line.place}-{owner}"
@@ -140,5 +140,5 @@ class Notifier:
         return found, (None if wanted is None else wanted.after) or newest
 
 
-def _newest(look: Look) -> Place:
+def _newest(look: ReadSnapshot) -> Place:
     return Place(look.as_of.height, INDEX_MAX)

@@ -14,7 +14,7 @@ from typing import Final
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Batch, Initiation
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import debited_account, key_of, said_in
+from tallystick.services.iso.message_ids import debited_account, duplicate_hash, key_of
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
@@ -45,7 +45,7 @@ def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
         if not isinstance(content, Initiation):
             yield message
         elif message.order:
-            digest.update(said_in(message))
+            digest.update(duplicate_hash(message))
             amount = content.batches[0].orders[0].amount
             payments.update(key_of(message) + f"{amount.minor} {amount.currency};".encode())
             batches[debited_account(content)] = replace(content.batches[0], orders=())

@@ -16,9 +16,9 @@ from typing import Final, TypeVar
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.iso.account_reports import ReportFile
-from tallystick.services.iso.interbank.atomic_folder import STAGED, Folder
+from tallystick.services.iso.interbank.atomic_folder import STAGED, AtomicFolder
 
 POSITION: Final = ".notifications"
 """The file that stores the ledger position of the last notification, such as `48210-17`."""
@@ -29,11 +29,11 @@ _T = TypeVar("_T")
 class FolderOutbox:
     """An `Outbox` that writes to a folder. Only one process may use a folder at a time."""
 
-    def __init__(self, path: Path, opened: Callable[[Path], Folder] = Folder) -> None:
+    def __init__(self, path: Path, opened: Callable[[Path], AtomicFolder] = AtomicFolder) -> None:
         self._path = path
         self._published = path.parent / f".{path.name}-position"
         self._opened = opened
-        self._folder: Folder | None = None
+        self._folder: AtomicFolder | None = None
         self._place: Place | None = None
 
     async def position(self) -> Place | None:
@@ -58,7 +58,7 @@ class FolderOutbox:
         except OSError as error:
             raise OperationalError(f"{error.filename or self._path}: {error.strerror}") from None
 
-    def _put(self, folder: Folder, files: Sequence[ReportFile], until: Place) -> None:
+    def _put(self, folder: AtomicFolder, files: Sequence[ReportFile], until: Place) -> None:
         if files:
             folder.stage({file.name: file.content for file in files})
         write_output(self._path / POSITION, f"{until}\n".encode())
@@ -67,7 +67,7 @@ class FolderOutbox:
             folder.publish([file.name for file in files])
         write_output(self._published, f"{until}\n".encode())
 
-    def _begin(self) -> Folder:
+    def _begin(self) -> AtomicFolder:
         """Read the position, publish the files staged up to it, and delete the other staged
         files.
         """
@@ -103,7 +103,7 @@ def _place_of(name: str) -> Place:
 
 def _place_in(file: Path) -> Place:
     try:
-        return place_from(file.read_text("ascii").strip())
+        return parse_place(file.read_text("ascii").strip())
     except (Refused, ValueError):
         raise OperationalError(
             f"{file} does not contain a position such as 48210-17; write the position of the "

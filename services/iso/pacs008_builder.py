@@ -15,8 +15,8 @@ from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.versions import PAIN_001_2009, converted_from_2009
 from tallystick.network.iso20022.xml_writer import agent, branch, document, leaf, moment
-from tallystick.services.iso.interbank.sender import NotHanded
-from tallystick.services.iso.message_ids import uetr_for, uetr_in
+from tallystick.services.iso.interbank.sender import DeliveryFailure
+from tallystick.services.iso.message_ids import derived_uetr, uetr_in
 
 NAME: Final = "pacs.008.001.08"
 
@@ -36,14 +36,14 @@ _NOT_PROVIDED: Final = "<FinInstnId><Othr><Id>NOTPROVIDED</Id></Othr></FinInstnI
 Elements = dict[str, list[str]]
 
 
-def transfer_of(
+def pacs008_for_order(
     order: Message,
     by: Writer,
     key: bytes,
     came: datetime,
     instructed: Agent | None = None,
     creditor_agent: Agent | None = None,
-) -> Message | NotHanded:
+) -> Message | DeliveryFailure:
     """Return the pacs.008 for one order of a pain.001, or the reason why it cannot be built.
 
     Args:
@@ -73,7 +73,7 @@ def transfer_of(
             "PmtId",
             *ids.get("InstrId", []),
             *ids["EndToEndId"],
-            leaf("UETR", uetr_in(order) or uetr_for(key), 36),
+            leaf("UETR", uetr_in(order) or derived_uetr(key), 36),
         ),
         *said["PmtTpInf"],
         f'<IntrBkSttlmAmt Ccy="{currency}">{amount}</IntrBkSttlmAmt>',
@@ -86,7 +86,7 @@ def transfer_of(
     text = document(NAME, branch("FIToFICstmrCdtTrf", header, paid))
     (made,) = read([text.encode()])
     if made.faults:
-        return NotHanded(
+        return DeliveryFailure(
             "FF01", f"The order cannot be converted to a valid pacs.008: {made.faults[0]}"
         )
     return made

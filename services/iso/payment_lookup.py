@@ -11,7 +11,7 @@ from sqlalchemy import select, true
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 
 SAME_ID_MAX = 100
@@ -37,7 +37,7 @@ class Booked:
         return place_at(self.position)
 
 
-def settled(look: Look, ids: Sequence[bytes], paid_by: bytes | None = None) -> list[Booked]:
+def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = None) -> list[Booked]:
     """Return the settled payments with any of these ids, newest first, optionally from one
     payer.
     """
@@ -80,7 +80,7 @@ class IdUse(NamedTuple):
     request: bytes | None
 
 
-def use_of_id(look: Look, account: bytes, id_: bytes) -> IdUse | None:
+def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Return the settled outcome under an account's id, or else the newest one that used the id."""
     payments, assets = look.tables.payments.c, look.tables.assets.c
     payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")

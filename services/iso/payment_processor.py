@@ -30,15 +30,20 @@ from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import amount_of
 from tallystick.services.iso.bank_codes import is_same_bank
-from tallystick.services.iso.duplicate_check import TOGETHER, Earlier, PaidBefore, verdict_on
+from tallystick.services.iso.duplicate_check import (
+    CONCURRENT_LOOKUPS_MAX,
+    DuplicateCheck,
+    EarlierTransaction,
+    status_for_outcome,
+)
 from tallystick.services.iso.file_claims import FileClaims
-from tallystick.services.iso.interbank.sender import Handed, NotHanded
+from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.message_ids import keys_of
-from tallystick.services.iso.pacs008_builder import transfer_of
+from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tallystick.services.iso.payment_lookup import Booked
-from tallystick.services.iso.payment_signer import Signing
+from tallystick.services.iso.payment_signer import PaymentSigner
 from tallystick.services.iso.payment_status import (
-    BANK_SILENT,
+    BANK_UNREACHABLE,
     HELD,
     OPEN,
     OTHER_CONTENT,
@@ -58,9 +63,9 @@ from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed, unseal
 from tallystick.wallet.errors import NotAccepted, WalletError
 
-SEND_S: Final = 30.0
+SUBMIT_TIMEOUT_S: Final = 30.0
 """How long one submission waits for outcomes. Payments without one are retried later."""
-LOOK_S: Final = 0.5
+REPORT_INTERVAL_S: Final = 0.5
 """Interval at which known outcomes are reported while others are still pending."""
 
 Paid = tuple[store.Row, Message]
@@ -88,7 +93,7 @@ class Route:
 
 
 @dataclass(frozen=True, slots=True)
-class Sending:
+class RoutedPayment:
     """A payment that is about to be signed."""
 
     row: store.Row
@@ -106,10 +111,12 @@ class Routing(Protocol):
         ...
 
 
-class Handing(Protocol):
-    """Sends payment messages to other banks' gateways. See `Passing.hand_over`."""
+class PaymentMessageSender(Protocol):
+    """Sends payment messages to other banks' gateways. See `InterbankSender.hand_over`."""
 
-    async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]: ...
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +124,14 @@ class Ledger:
     """The ledger operations that the payment processor depends on."""
 
     wallet: Wallet
-    before: PaidBefore
+    before: DuplicateCheck
     refusals: Refusals
     returns: Returns
-    signing: Signing
+    signing: PaymentSigner
     claims: FileClaims
 
 
-class Paying:
+class PaymentProcessor:
     """Pays ISO 20022 messages from one ledger account."""
 
     def __init__(
@@ -132,7 +139,7 @@ class Paying:
         ledger: Ledger,
         database: Database,
         routing: Routing,
-        handing: Handing | None,
+        handing: PaymentMessageSender | None,
         bank: int,
         by: Writer,
         zone: tzinfo,
@@ -208,7 +215,7 @@ class Paying:
         used = await self._ledger.refusals.refuse(refusals)
         return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
 
-    async def _lookup(self, payments: Sequence[Paid]) -> dict[bytes, Earlier]:
+    async def _lookup(self, payments: Sequence[Paid]) -> dict[bytes, EarlierTransaction]:
         """Return the transactions under these payments' ids, by the key of the payment's row.
 
         Earlier releases derived another id from an order without a UETR. That id counts too,
@@ -238,7 +245,9 @@ class Paying:
         signer = self._wallet.signer
         return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
 
-    async def _verdicts(self, payments: Sequence[Paid], used: Mapping[bytes, Earlier]) -> Verdicts:
+    async def _verdicts(
+        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
+    ) -> Verdicts:
         """Derive payments' statuses from the transactions that have used their ids."""
         verdicts: Verdicts = {}
         unsigned = []
@@ -247,12 +256,12 @@ class Paying:
             if earlier.is_unknown or refusal_in(earlier.note):
                 verdicts[row.number] = earlier.verdict
             elif row.signed is not None:
-                verdicts[row.number] = _as_before(earlier, *_money_in(row.signed))
+                verdicts[row.number] = _status_from_earlier(earlier, *_money_in(row.signed))
             else:
                 unsigned.append((row, message))
         for row, _, route, amount in await self._resolved(unsigned):
             payee = route.payee if isinstance(route, Route) else None
-            verdicts[row.number] = _as_before(used[row.key], amount, payee)
+            verdicts[row.number] = _status_from_earlier(used[row.key], amount, payee)
         return verdicts
 
     async def _resolved(
@@ -274,14 +283,14 @@ class Paying:
 
     async def _routed(
         self, fresh: Sequence[Paid]
-    ) -> tuple[dict[int, list[Sending]], list[tuple[Paid, Verdict]]]:
+    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[Paid, Verdict]]]:
         """Return the payable messages grouped by the payee's bank, and the statuses of the
         others.
         """
-        by_bank: dict[int, list[Sending]] = defaultdict(list)
+        by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
         others = []
         for row, message, route, amount in await self._resolved(fresh):
-            if not _is_ours(message, self._by):
+            if not _is_instructed_by(message, self._by):
                 why = refused(
                     "AGNT",
                     "InstgAgt is another bank. This gateway pays only its own bank's instructions.",
@@ -293,7 +302,7 @@ class Paying:
             elif route.payee == self._wallet.account:
                 why = refused("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:
-                by_bank[route.bank].append(Sending(row, message, amount, route))
+                by_bank[route.bank].append(RoutedPayment(row, message, amount, route))
                 continue
             others.append(((row, message), why))
         if by_bank:
@@ -312,7 +321,7 @@ class Paying:
         report(await self._verdicts([paid for paid, _ in final], used))
 
     async def _pay_to(
-        self, bank: int, sendings: Sequence[Sending], asked_ms: int, report: Report
+        self, bank: int, sendings: Sequence[RoutedPayment], asked_ms: int, report: Report
     ) -> None:
         """Send, sign, store and submit new payments to one bank."""
         ready, stopped = await self._reserved(sendings)
@@ -324,7 +333,7 @@ class Paying:
             stopped += [
                 ((each.row, each.message), self._not_given(each.row, why))
                 for each, why in handed
-                if isinstance(why, NotHanded)
+                if isinstance(why, DeliveryFailure)
             ]
         raws = await asyncio.to_thread(self._signed, ready, asked_ms)
         gone = await self._database.keep(store.sign, raws) if raws else set()
@@ -336,14 +345,14 @@ class Paying:
         await _run_all([self._refuse(stopped, asked_ms, report), self._submit(signed, report)])
 
     async def _reserved(
-        self, sendings: Sequence[Sending]
-    ) -> tuple[list[Sending], list[tuple[Paid, Verdict]]]:
+        self, sendings: Sequence[RoutedPayment]
+    ) -> tuple[list[RoutedPayment], list[tuple[Paid, Verdict]]]:
         """Reserve the amounts of returns, and split the payments into payable and blocked ones."""
         ready = [each for each in sendings if each.route.original is None]
         returns = [(each, each.route.original) for each in sendings if each.route.original]
         stopped = []
-        for at in range(0, len(returns), TOGETHER):
-            some = returns[at : at + TOGETHER]
+        for at in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
+            some = returns[at : at + CONCURRENT_LOOKUPS_MAX]
             reserve = self._ledger.returns.reserve
             ends = await asyncio.gather(*(reserve(it.row.key, of, it.amount) for it, of in some))
             for (each, _), why in zip(some, ends, strict=True):
@@ -354,12 +363,16 @@ class Paying:
         return ready, stopped
 
     async def _hand(
-        self, handing: Handing, bank: int, sendings: Sequence[Sending], until_ms: int
-    ) -> list[bytes | NotHanded]:
+        self,
+        handing: PaymentMessageSender,
+        bank: int,
+        sendings: Sequence[RoutedPayment],
+        until_ms: int,
+    ) -> list[bytes | DeliveryFailure]:
         """Send payments' messages to one bank, and return a commitment or failure for each."""
         messages = await asyncio.to_thread(self._between_banks, sendings)
         handed = [
-            Handed(
+            OutboundPayment(
                 each.row.key,
                 self._wallet.account,
                 each.route.payee,
@@ -372,31 +385,33 @@ class Paying:
             if isinstance(message, Message)
         ]
         roots = iter(await handing.hand_over(bank, handed))
-        return [each if isinstance(each, NotHanded) else next(roots) for each in messages]
+        return [each if isinstance(each, DeliveryFailure) else next(roots) for each in messages]
 
-    def _between_banks(self, sendings: Sequence[Sending]) -> list[Message | NotHanded]:
+    def _between_banks(self, sendings: Sequence[RoutedPayment]) -> list[Message | DeliveryFailure]:
         """Return the interbank message for each payment, converting customer orders to pacs.008."""
-        found: list[Message | NotHanded] = []
+        found: list[Message | DeliveryFailure] = []
         for each in sendings:
-            message: Message | NotHanded = each.message
+            message: Message | DeliveryFailure = each.message
             if each.message.order:
                 came = datetime.fromtimestamp(each.row.came_ms / 1_000, self._zone)
                 agents = each.route.instructed, each.route.creditor_agent
-                message = transfer_of(each.message, self._by, each.row.key, came, *agents)
+                message = pacs008_for_order(each.message, self._by, each.row.key, came, *agents)
             found.append(message)
         return found
 
-    def _not_given(self, row: store.Row, why: NotHanded) -> Verdict:
+    def _not_given(self, row: store.Row, why: DeliveryFailure) -> Verdict:
         """Return the status of a payment whose message was not delivered to the payee's bank."""
         if why.is_final:
             return refused(why.code, why.sentence)
         if self._is_late(row):
-            return refused(BANK_SILENT, f"The payee's bank could not be reached: {why.sentence}")
+            return refused(
+                BANK_UNREACHABLE, f"The payee's bank could not be reached: {why.sentence}"
+            )
         return Verdict(
             OPEN, None, f"The payee's bank has not accepted the message yet: {why.sentence}"
         )
 
-    def _signed(self, sendings: Sequence[Sending], now_ms: int) -> dict[int, bytes]:
+    def _signed(self, sendings: Sequence[RoutedPayment], now_ms: int) -> dict[int, bytes]:
         """Sign payments, and return their bytes by row number."""
         sign = self._ledger.signing.sign
         return {
@@ -416,14 +431,14 @@ class Paying:
             self._wallet.submit_many(
                 signed,
                 sent_before=frozenset(range(len(signed)) if is_repeat else ()),
-                timeout_s=SEND_S,
+                timeout_s=SUBMIT_TIMEOUT_S,
                 ended=ends.__setitem__,
                 wait="ordered",
             )
         )
         try:
             while ends or not sending.done():
-                await asyncio.wait([sending], timeout=LOOK_S)
+                await asyncio.wait([sending], timeout=REPORT_INTERVAL_S)
                 some = [(payments[position], end) for position, end in ends.items()]
                 ends.clear()
                 report(await self._outcomes(some))
@@ -461,7 +476,7 @@ class Paying:
             elif reason is RejectReason.ID_TAKEN:
                 taken.append(paid)
             else:
-                verdicts[row.number] = verdict_on(end)
+                verdicts[row.number] = status_for_outcome(end)
         too_late = refused(TOO_LATE, "The payment did not reach the ledger in time.")
         used = await self._ledger.refusals.refuse({row.key: too_late for row, _ in abandoned})
         used |= await self._ledger.before.among([row.key for row, _ in taken])
@@ -487,7 +502,9 @@ def _money_in(raw: bytes) -> tuple[Amount, bytes]:
     return Amount(signed.asset, signed.amount_minor), signed.creditor
 
 
-def _as_before(earlier: Earlier, amount: Amount | Verdict, payee: bytes | None) -> Verdict:
+def _status_from_earlier(
+    earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
+) -> Verdict:
     """Return the status of a message whose id was already used by a payment.
 
     The payee directory may have changed since, so a different payee does not prove that it was a
@@ -511,7 +528,7 @@ def _as_before(earlier: Earlier, amount: Amount | Verdict, payee: bytes | None) 
     return Verdict(OPEN, None, text)
 
 
-def _is_ours(message: Message, by: Writer) -> bool:
+def _is_instructed_by(message: Message, by: Writer) -> bool:
     """Return whether this bank is the instructing agent, so that it never pays for another bank.
 
     If the two have no identifier in common, the sender is trusted.

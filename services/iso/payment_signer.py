@@ -29,7 +29,7 @@ def longest_hold_ms(max_validity_ms: int) -> int:
     return min(HOLD_MS_MAX, max(max_validity_ms - CLOCK_MS, max_validity_ms // 2))
 
 
-class Signing:
+class PaymentSigner:
     """Signs the payments of one account."""
 
     def __init__(self, wallet: Wallet, valid_for_ms: int, hold_for_ms: int | None) -> None:

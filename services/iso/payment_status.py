@@ -17,7 +17,7 @@ OTHER_CONTENT: Final = "AM05"
 UNKNOWN_CURRENCY: Final = "AM03"
 TOO_LATE: Final = "AB03"
 """Settlement was aborted because it timed out."""
-BANK_SILENT: Final = "AB08"
+BANK_UNREACHABLE: Final = "AB08"
 """The payee's bank could not be reached."""
 
 

@@ -13,12 +13,12 @@ from tallystick.services.iso import store
 from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of, unsealed
 from tallystick.services.iso.subject_reassignment import new_people
 from tallystick.services.iso.tables import ANSWERS, MESSAGES
-from tallystick.services.personal_data.record_kinds import Kind, Record, Separation, Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Record, Separation
 from tallystick.services.personal_data.tables import linked, relink
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
     rows = store.found(connection, linked(connection, store.KIND, somebody.ids)).values()
     ordered = sorted(rows, key=lambda row: row.number)
     messages = unsealed(vault, ((row.people, row.sealed) for row in ordered))
@@ -28,7 +28,7 @@ def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator
             yield Record(row.came_ms, says | {"document": message.canonical.decode()})
 
 
-def _erase(connection: Connection, somebody: Somebody) -> int:
+def _erase(connection: Connection, somebody: DataSubject) -> int:
     keys = linked(connection, store.KIND, somebody.ids)
     store.forget(connection, keys)
     return len(keys)
@@ -60,4 +60,4 @@ def _reassign(connection: Connection, vault: Vault, separation: Separation) -> N
         relink(connection, store.KIND, key, new)
 
 
-HUB_RECORDS: Final = Kind("messages to the hub", _about, _erase, reassign=_reassign)
+GATEWAY_RECORDS: Final = Kind("messages to the hub", _about, _erase, reassign=_reassign)

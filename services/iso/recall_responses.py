@@ -19,9 +19,9 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import present
 from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store as passed
-from tallystick.services.iso.interbank.sender import Told
+from tallystick.services.iso.interbank.sender import OutboundNotice
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.payment_lookup import settled
@@ -36,8 +36,8 @@ _PREFIX_BYTES: Final = 16
 
 
 def notices_for(
-    look: Look, own_bank: int, key: bytes, message: Message, resolution: RecallResolution
-) -> tuple[int, list[Told]] | str:
+    look: ReadSnapshot, own_bank: int, key: bytes, message: Message, resolution: RecallResolution
+) -> tuple[int, list[OutboundNotice]] | str:
     """Return the payer's bank and the notices that forward a camt.029 to it, or an error message.
 
     Args:
@@ -52,13 +52,13 @@ def notices_for(
             return f"No payment with the UETR {uetr} was received from another bank."
         bank, id_ = received
         banks.add(bank)
-        notices[id_] = Told(_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
+        notices[id_] = OutboundNotice(_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
     if len(banks) > 1:
         return "The payments came from different banks. Send one camt.029 per bank."
     return banks.pop(), list(notices.values())
 
 
-def _first_received(look: Look, own_bank: int, uetr: str) -> tuple[int, bytes] | None:
+def _first_received(look: ReadSnapshot, own_bank: int, uetr: str) -> tuple[int, bytes] | None:
     """Return the bank and id of the first payment received with a UETR. Later ones may be
     copies.
     """

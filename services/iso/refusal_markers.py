@@ -12,7 +12,7 @@ from typing import Final
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.duplicate_check import Earlier, PaidBefore, unknown
+from tallystick.services.iso.duplicate_check import DuplicateCheck, EarlierTransaction, unknown
 from tallystick.services.iso.payment_status import RECALLED, Verdict, refusal_note, rejected
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import marker
@@ -27,25 +27,25 @@ RECORD_S: Final = 10.0
 class Refusals:
     """Records rejections and cancellations of one account's payments on the ledger."""
 
-    def __init__(self, wallet: Wallet, before: PaidBefore, valid_for_ms: int) -> None:
+    def __init__(self, wallet: Wallet, before: DuplicateCheck, valid_for_ms: int) -> None:
         self._wallet = wallet
         self._before = before
         self._valid_for_ms = valid_for_ms
 
     async def record(
         self, refusals: Mapping[bytes, Verdict], asked_ms: int
-    ) -> dict[bytes, Earlier]:
+    ) -> dict[bytes, EarlierTransaction]:
         """Use up payment ids, and return the transaction that has each id afterwards.
 
         Args:
-            refusals: The refusal for each id. `PaidBefore` must have found the ids unused.
+            refusals: The refusal for each id. `DuplicateCheck` must have found the ids unused.
             asked_ms: The time just before that lookup. Deadlines count from it, so that the ledger
                 still reserves any id that was used since.
         """
         notes = {id_: refusal_note(verdict) for id_, verdict in refusals.items()}
         return await self._mark(notes, asked_ms, refusals)
 
-    async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, Earlier]:
+    async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, EarlierTransaction]:
         """Use up the unused ids with these notes, and return the transaction that has each id."""
         asked_ms = self._wallet.now_ms()
         used = await self._before.among(list(notes))
@@ -54,17 +54,17 @@ class Refusals:
 
     async def _mark(
         self, notes: Mapping[bytes, bytes], asked_ms: int, verdicts: Mapping[bytes, Verdict]
-    ) -> dict[bytes, Earlier]:
+    ) -> dict[bytes, EarlierTransaction]:
         if not notes:
             return {}
         markers = await asyncio.to_thread(self._markers, notes, asked_ms)
         ends = await self._wallet.submit_many(markers, timeout_s=RECORD_S)
-        found: dict[bytes, Earlier] = {}
+        found: dict[bytes, EarlierTransaction] = {}
         taken = []
         for (id_, note), end in zip(notes.items(), ends, strict=True):
             reason = end.reason if isinstance(end, Rejected) else None
             if reason is RejectReason.SAME_ACCOUNT:
-                found[id_] = Earlier(verdicts.get(id_) or rejected(reason), note=note)
+                found[id_] = EarlierTransaction(verdicts.get(id_) or rejected(reason), note=note)
                 continue
             why = end.sentence if isinstance(end, WalletError) else str(end)
             found[id_] = unknown(f"The ledger has not confirmed the payment's status: {why}")
@@ -72,14 +72,14 @@ class Refusals:
                 taken.append(id_)
         return found | await self._before.among(taken)
 
-    async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, Earlier]:
+    async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, EarlierTransaction]:
         """Like `record`, but look the ids up first and leave the used ones alone."""
         asked_ms = self._wallet.now_ms()
         used = await self._before.among(list(refusals))
         unused = {id_: verdict for id_, verdict in refusals.items() if id_ not in used}
         return used | await self.record(unused, asked_ms)
 
-    async def cancel(self, id_: bytes) -> Earlier:
+    async def cancel(self, id_: bytes) -> EarlierTransaction:
         """Stop a payment unless it has settled, and return the transaction that has its id."""
         wallet = self._wallet
         earlier = (await self.refuse({id_: RECALLED}))[id_]

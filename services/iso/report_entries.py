@@ -1,6 +1,6 @@
 """Converts lines of an account's history to report entries, with details from stored messages.
 
-The messages come from an implementation of `Known`. A payment without a message is described with
+The messages come from an implementation of `ReportDataSource`. A payment without a message is described with
 ledger data only: the accounts, the banks, the payer's reference, and the UETR if the id was derived
 from one.
 """
@@ -19,13 +19,13 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
 from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line
-from tallystick.services.iso.account_ids import number_of
+from tallystick.services.iso.account_ids import short_account_number
 from tallystick.services.iso.booked_balances import booked_minor
 
 
-class Paid(NamedTuple):
+class ReportedPayment(NamedTuple):
     """A payment that has settled."""
 
     id: bytes
@@ -39,12 +39,12 @@ class Paid(NamedTuple):
     amount_minor: int
 
 
-class Known(Protocol):
+class ReportDataSource(Protocol):
     """A source of off-ledger data for reports. Each method is called once per page."""
 
     def messages(
-        self, connection: Connection, payments: Collection[Paid]
-    ) -> Mapping[Paid, tuple[Message, int]]:
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, tuple[Message, int]]:
         """Return the sent or received message for each payment, and the payment's 1-based index in
         it.
 
@@ -63,12 +63,12 @@ class Known(Protocol):
         ...
 
 
-class Nothing:
-    """A `Known` with no messages or account numbers, for reports based on the ledger alone."""
+class NoReportData:
+    """A `ReportDataSource` with no messages or account numbers, for reports based on the ledger alone."""
 
     def messages(
-        self, connection: Connection, payments: Collection[Paid]
-    ) -> Mapping[Paid, tuple[Message, int]]:
+        self, connection: Connection, payments: Collection[ReportedPayment]
+    ) -> Mapping[ReportedPayment, tuple[Message, int]]:
         return {}
 
     def accounts(
@@ -108,7 +108,9 @@ class Booked:
     entry: Entry
 
 
-def sides_of(look: Look, known: Known, named: Collection[bytes]) -> Mapping[bytes, Side]:
+def sides_of(
+    look: ReadSnapshot, known: ReportDataSource, named: Collection[bytes]
+) -> Mapping[bytes, Side]:
     """Return how each ledger account is identified in reports.
 
     The IBAN or the bank's own account number is preferred, otherwise a short number such as `2-17`
@@ -121,14 +123,16 @@ def sides_of(look: Look, known: Known, named: Collection[bytes]) -> Mapping[byte
     own = known.accounts(look.connection, named)
     found = {}
     for account, participant, serial in rows:
-        number = None if participant is None else number_of(participant, serial)
+        number = None if participant is None else short_account_number(participant, serial)
         kept = own.get(account) or Account(None, number or "NOTPROVIDED", None)
         bank = Agent(None, None, None, None, bank_name(look, participant) or None)
         found[account] = Side(replace(kept, alias=account.hex()), participant, bank)
     return found
 
 
-def entries_of(look: Look, known: Known, lines: Sequence[Line], zone: ZoneInfo) -> list[Booked]:
+def entries_of(
+    look: ReadSnapshot, known: ReportDataSource, lines: Sequence[Line], zone: ZoneInfo
+) -> list[Booked]:
     """Convert history lines to entries, in order, skipping lines that change no booked balance."""
     booked = [(line, minor) for line in lines if (minor := booked_minor(line))]
     people = {line.account for line, _ in booked}
@@ -146,14 +150,14 @@ def entries_of(look: Look, known: Known, lines: Sequence[Line], zone: ZoneInfo) 
     return found
 
 
-def _paid(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Paid | None:
+def _paid(line: Line, minor: int, sides: Mapping[bytes, Side]) -> ReportedPayment | None:
     """Return the payment behind an entry, or None for an issuance, which has no payer."""
     if line.other is None:
         return None
     own = line.account, sides[line.account].participant
     other = line.other.account, line.other.participant
     payer, payee = (own, other) if minor < 0 else (other, own)
-    return Paid(line.id, *payer, *payee, line.asset.code, abs(minor))
+    return ReportedPayment(line.id, *payer, *payee, line.asset.code, abs(minor))
 
 
 def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details:

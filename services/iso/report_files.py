@@ -13,13 +13,13 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.config import load_config
 from tallystick.services.books.queries.name_lookup import participant_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.reader import open_reader
 from tallystick.services.books.time_zones import zone_of
-from tallystick.services.iso.account_ids import account_numbered
+from tallystick.services.iso.account_ids import parse_short_account_number
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.message_lookup import StoredMessages
-from tallystick.services.iso.report_entries import Nothing
+from tallystick.services.iso.report_entries import NoReportData
 from tallystick.services.iso.report_requests import KINDS
 from tallystick.services.personal_data.vault import open_vault
 
@@ -45,7 +45,7 @@ async def write_reports(
         by = Writer(bic or None, None, None, name)
         chain = chain_of(genesis_hash(genesis))
         own = account_id(chain, ParticipantId(bank), 0)
-        known = StoredMessages(vault, bank, own, bic) if vault.keys.exists() else Nothing()
+        known = StoredMessages(vault, bank, own, bic) if vault.keys.exists() else NoReportData()
         reporter = Reporter(books, bank, by, zone_of(config.time_zone), known)
         await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
         files = []
@@ -58,9 +58,9 @@ async def write_reports(
         await database.close()
 
 
-def _holder(look: Look, named: str) -> tuple[bytes, int]:
+def _holder(look: ReadSnapshot, named: str) -> tuple[bytes, int]:
     """Resolve an account number or id to (account, bank), or raise `Refused` (NOT_FOUND)."""
-    account = account_numbered(look, named.strip()) or parse_account(named)
+    account = parse_short_account_number(look, named.strip()) or parse_account(named)
     bank = participant_of(look, account)
     if bank is None:
         raise Refused(

@@ -10,16 +10,16 @@ from datetime import date, datetime, timedelta
 from hashlib import sha256
 from typing import Final
 
-from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_DAY, Asked
+from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_DAY, OriginalQuery
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import Writer, not_readable
+from tallystick.network.iso20022.status_writer import Writer, rejection_file
 from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.periods import day_of
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.iso.account_ids import account_numbered, number_of
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.iso.account_ids import parse_short_account_number, short_account_number
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 
 DAYS_MAX: Final = 366
@@ -51,7 +51,7 @@ class _Found:
     last: date
 
 
-async def reports_asked(
+async def requested_reports(
     reporter: Reporter, about: Message, now: datetime
 ) -> AsyncIterator[ReportFile]:
     """Yield the files that answer a camt.060: the pages of each requested report, or a
@@ -60,11 +60,11 @@ async def reports_asked(
     request = about.content
     if not isinstance(request, ReportRequest):
         raise TypeError(f"{about.name} is not a report request")
-    asked = Asked(request.message_id, about.name, request.created)
+    asked = OriginalQuery(request.message_id, about.name, request.created)
     for number, wish in enumerate(request.reports, 1):
         place = f"AcctRptgReq/RptgReq[{number}]"
         try:
-            found = await reporter.books.ask(_understood, reporter, wish)
+            found = await reporter.books.ask(_validated_request, reporter, wish)
             day = found.first
             while day <= found.last:
                 async for file in reporter.day(
@@ -86,11 +86,11 @@ def _refusal(
     digest = sha256(about.content_hash + number.to_bytes(4)).hexdigest()[:24]
     message_id = f"060-{digest}"
     reference = about.reference or ""
-    content = not_readable(by, reference, code, sentence, place, now, message_id, about.header)
+    content = rejection_file(by, reference, code, sentence, place, now, message_id, about.header)
     return ReportFile(message_id, content)
 
 
-def _understood(look: Look, reporter: Reporter, wish: AskedReport) -> _Found:
+def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport) -> _Found:
     name = KINDS.get(wish.message_name[:8])
     if name is None or wish.message_name not in (name, name[:8]):
         known = ", ".join(KINDS.values())
@@ -113,17 +113,17 @@ def _understood(look: Look, reporter: Reporter, wish: AskedReport) -> _Found:
     return _Found(name, _account(look, reporter, wish.account), first, last)
 
 
-def _account(look: Look, reporter: Reporter, asked: Account | None) -> bytes:
+def _account(look: ReadSnapshot, reporter: Reporter, asked: Account | None) -> bytes:
     """Resolve a requested account of this bank by IBAN or number, short number, or ledger alias."""
     if asked is None:
-        return account_numbered(look, number_of(reporter.bank, 0)) or b""
+        return parse_short_account_number(look, short_account_number(reporter.bank, 0)) or b""
     account = (
         reporter.known.account(look.connection, asked)
-        or account_numbered(look, asked.number or "")
+        or parse_short_account_number(look, asked.number or "")
         or _alias(asked)
     )
     try:
-        own_account(look, reporter.viewer, account or b"")
+        require_readable_account(look, reporter.viewer, account or b"")
     except Refused:
         shown = asked.iban or asked.number
         raise _Declined("AC01", f"{shown} is not an account at this bank.", "Acct") from None

@@ -17,15 +17,15 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.intake import INVALID_FILE, NOT_TAKEN, Bad
-from tallystick.services.iso.interbank.atomic_folder import Folder
-from tallystick.services.iso.message_ids import answer_number
-from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.intake import INVALID_FILE, NOT_TAKEN, FileRejection
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
+from tallystick.services.iso.message_ids import response_message_id
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.payment_status import OPEN, Verdict
 from tallystick.services.iso.stored_messages import ANSWER, people_of
 from tallystick.services.personal_data.vault import Vault
 
-Said = tuple[store.Row, Message, Verdict]
+StatusUpdate = tuple[store.Row, Message, Verdict]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Reply:
     content: bytes
 
 
-class Answers:
+class GatewayResponses:
     """Stores, publishes and looks up the gateway's responses."""
 
     def __init__(
@@ -46,8 +46,8 @@ class Answers:
         database: Database,
         vault: Vault,
         by: answers.Writer,
-        folder: Folder | None,
-        watch: Watch,
+        folder: AtomicFolder | None,
+        watch: GatewayMetrics,
         now_ms: Callable[[], int],
         pain_002: bool = False,
     ) -> None:
@@ -98,7 +98,7 @@ class Answers:
             self._is_behind = True
             raise
 
-    async def say(self, verdicts: Sequence[Said]) -> bool:
+    async def say(self, verdicts: Sequence[StatusUpdate]) -> bool:
         """Send the final status of these payments, and return whether any response was new."""
         if not verdicts:
             return False
@@ -117,7 +117,7 @@ class Answers:
             return
         new = await asyncio.to_thread(self._sealed, replies)
         with self._noting_errors():
-            kept = await self._database.keep(store.answer_first, new)
+            kept = await self._database.keep(store.add_interim_responses, new)
             self._count(kept)
             await self._show_open([(each.id, each.message) for each in kept])
         await self._tell()
@@ -196,12 +196,12 @@ class Answers:
             return False
         return True
 
-    async def refuse_file(self, bad: Bad, name: str, in_folder: bool = True) -> bytes:
+    async def refuse_file(self, bad: FileRejection, name: str, in_folder: bool = True) -> bytes:
         """Create and return the rejection of a whole file. `name` is the sender's name for the
         file.
         """
         self._watch.refused_files.inc()
-        number = answer_number(f"{name}\n{bad.sentence}".encode(errors="replace"), "file")
+        number = response_message_id(f"{name}\n{bad.sentence}".encode(errors="replace"), "file")
         header = None if bad.message is None else bad.message.header
         reference = bad.reference or name
         by, now = self._by, self._now()
@@ -209,20 +209,20 @@ class Answers:
             reason = INVALID_FILE if bad.reason == NOT_TAKEN else bad.reason
             content = answers.orders_rejected(by, bad.message, reason, bad.sentence, now, number)
         else:
-            content = answers.not_readable(
+            content = answers.rejection_file(
                 by, reference, bad.reason, bad.sentence, bad.place, now, number, header
             )
         if self._folder is not None and in_folder:
             await asyncio.to_thread(self._folder.put, {file_name(number): content})
         return content
 
-    def _written(self, verdicts: Sequence[Said]) -> list[Reply]:
+    def _written(self, verdicts: Sequence[StatusUpdate]) -> list[Reply]:
         now = self._now()
         replies = []
         for row, message, verdict in verdicts:
             # Each status has its own file name, so a late status never replaces the staged file of
             # the recorded one.
-            number = answer_number(row.key, f"{verdict.status}{verdict.reason or ''}")
+            number = response_message_id(row.key, f"{verdict.status}{verdict.reason or ''}")
             content = self._status(message, verdict, now, number)
             replies.append(Reply(row, verdict.status, number, content))
         return replies

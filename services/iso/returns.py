@@ -12,7 +12,7 @@ from typing import Final
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.duplicate_check import PaidBefore
+from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment_lookup import Booked
 from tallystick.services.iso.payment_status import OPEN, REJECTED, Verdict, refused
 from tallystick.services.iso.refusal_markers import RECORD_S
@@ -28,7 +28,7 @@ WRONG_AMOUNT: Final = "AM09"
 class Returns:
     """Checks and reserves the amounts that one account returns."""
 
-    def __init__(self, wallet: Wallet, before: PaidBefore) -> None:
+    def __init__(self, wallet: Wallet, before: DuplicateCheck) -> None:
         self._wallet = wallet
         self._before = before
 

@@ -20,8 +20,8 @@ from tallystick.network.iso20022.values import (
 )
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.queries.name_lookup import bank_name, people_of
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.queries.name_lookup import bank_name, parties_by_account
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import code_of
 from tallystick.services.iso.message_ids import payment_id
@@ -43,7 +43,7 @@ idle network produces a block at least once a minute.
 """
 
 
-class Listed(NamedTuple):
+class DirectoryMatch(NamedTuple):
     """An entry of the directory, with the bank that holds its ledger account."""
 
     account: AccountId
@@ -52,7 +52,7 @@ class Listed(NamedTuple):
     """Identifies that bank in messages."""
 
 
-Directory = Mapping[str, Listed]
+Directory = Mapping[str, DirectoryMatch]
 """Directory entries by identifier."""
 
 
@@ -65,7 +65,7 @@ class Target(NamedTuple):
     """The bank that the message says to pay, which may be the creditor's."""
 
 
-class Destinations:
+class DirectoryRouter:
     """Routes payments using the bank's payee directory. Implements `Routing`."""
 
     def __init__(
@@ -104,11 +104,13 @@ class Destinations:
                 route = _route(target, directory)
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
-                route = await self._books.ask(self._back, message.content, bank)
+                route = await self._books.ask(self._return_route, message.content, bank)
             found.append(route)
         return found
 
-    def _back(self, look: Look, returned: Return, instructed: int | None) -> Route | Verdict:
+    def _return_route(
+        self, look: ReadSnapshot, returned: Return, instructed: int | None
+    ) -> Route | Verdict:
         """Return the route of a return, which leads to the payer of the original payment.
 
         Any bank can pay with a UETR that it has seen. The payment from the `instructed` bank is
@@ -172,15 +174,15 @@ class Destinations:
         text = "DbtrAcct is not an IBAN of this bank. Send the order to the bank that holds it."
         return refused("AC02", text) if is_foreign else None
 
-    def _look_up(self, look: Look, marks: set[str]) -> Directory:
+    def _look_up(self, look: ReadSnapshot, marks: set[str]) -> Directory:
         """Return the directory entries for these identifiers whose accounts belong to a bank."""
         entries = find(look.connection, self._vault, self._bank, sorted(marks))
         payees = {mark: some[0].payee for mark, some in entries.items() if some}
         others = {each.account for each in payees.values()} - self._own.keys()
-        found = people_of(look, others) if others else {}
+        found = parties_by_account(look, others) if others else {}
         banks = self._own | {account: party.participant for account, party in found.items()}
         return {
-            mark: Listed(payee.account, bank, _agent_of(payee.bic, bank_name(look, bank)))
+            mark: DirectoryMatch(payee.account, bank, _agent_of(payee.bic, bank_name(look, bank)))
             for mark, payee in payees.items()
             if (bank := banks.get(payee.account)) is not None
         }
@@ -190,7 +192,7 @@ def _route(target: Target, directory: Directory) -> Route | Verdict:
     """Return the route to the instructed bank, or to the creditor's if none is instructed."""
     customer = _first(directory, _account_marks(target))
     if (bank := _first(directory, _bank_marks(target.via))) is not None:
-        paid: Listed | None = customer if customer and customer.bank == bank.bank else bank
+        paid: DirectoryMatch | None = customer if customer and customer.bank == bank.bank else bank
     elif target.via is None or is_same_bank(target.via, target.creditor_agent):
         paid = customer or _first(directory, _bank_marks(target.creditor_agent))
     elif code := code_of(target.via):
@@ -218,7 +220,7 @@ def _order_route(target: Target, directory: Directory) -> Route | Verdict:
     return replace(route, instructed=target.via, creditor_agent=agent)
 
 
-def _first(directory: Directory, marks: Iterable[str]) -> Listed | None:
+def _first(directory: Directory, marks: Iterable[str]) -> DirectoryMatch | None:
     return next((directory[mark] for mark in marks if mark in directory), None)
 
 

@@ -29,43 +29,43 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
-from tallystick.server.http.middleware import Front, Handler
+from tallystick.server.http.middleware import Handler, MiddlewareParts
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_collector
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.credentials import credentials_of
-from tallystick.services.books.database import Database, open_database, write_once_up
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.database import Database, open_database, write_when_reachable
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.api import VOICE, ApiParts, make_iso_app
 from tallystick.services.iso.config import IsoConfig
-from tallystick.services.iso.duplicate_check import PaidBefore
+from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.identity import identify
 from tallystick.services.iso.inbox import Inbox
-from tallystick.services.iso.inquiries import Asking
+from tallystick.services.iso.inquiries import InquiryHandler
 from tallystick.services.iso.intake import Intake
-from tallystick.services.iso.interbank.atomic_folder import Folder
-from tallystick.services.iso.interbank.composition import HubFiles, open_between
-from tallystick.services.iso.interbank.inbound_delivery import Arriving
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
+from tallystick.services.iso.interbank.composition import GatewayFiles, open_interbank
+from tallystick.services.iso.interbank.inbound_delivery import InboundDelivery
 from tallystick.services.iso.message_lookup import StoredMessages
-from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox
-from tallystick.services.iso.payment_processor import Ledger, Paying
-from tallystick.services.iso.payment_signer import Signing, longest_hold_ms
+from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment_signer import PaymentSigner, longest_hold_ms
 from tallystick.services.iso.refusal_markers import Refusals
-from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.returns import Returns
-from tallystick.services.iso.routing import Destinations
+from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
-from tallystick.services.iso.worker import Parts, Working
+from tallystick.services.iso.worker import GatewayWorker, WorkerParts
 from tallystick.services.personal_data.payee_directory import accounts_for
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
@@ -88,18 +88,18 @@ _M_ARENA_MAX: Final = -8
 
 
 @dataclass(frozen=True, slots=True)
-class Hub:
+class RunningGateway:
     """The long-running components of a gateway."""
 
-    working: Working
+    working: GatewayWorker
     inbox: Inbox
-    arriving: Arriving | None
+    arriving: InboundDelivery | None
     notifier: Notifier | None
     server: ApiServer
     monitor: Monitor
 
 
-def run_hub(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
+def run_gateway(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
     """Run the gateway until SIGTERM, and return the exit code.
 
     `source` is the path of the configuration file. `ready` is called with the listening address.
@@ -124,7 +124,7 @@ def _share_one_heap() -> None:
 
 async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> None:
     """Run the gateway until it is cancelled or one of its tasks ends."""
-    async with open_hub(config, source) as hub:
+    async with open_gateway(config, source) as hub:
         address = ""
         if config.listen:
             listen = HostPort.parse(config.listen)
@@ -145,7 +145,7 @@ async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) 
 
 
 @asynccontextmanager
-async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
+async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[RunningGateway]:
     """Assemble a gateway from its configuration, raising `OperationalError` if that is not
     possible.
     """
@@ -154,31 +154,33 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
         vault, database = _open_store(stack, config, settings)
         wallet = await stack.enter_async_context(_wallet(config, settings))
         genesis = wallet.network.genesis
-        await write_once_up(database, prepare_store, vault, genesis)
+        await write_when_reachable(database, prepare_store, vault, genesis)
         books, by = Books(database, genesis), _writer(config)
         ledger = _ledger(config, wallet, books, vault)
         bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
         between = None
         if config.hand_over:
-            files = HubFiles(config.card, config.card_keys, config.folder / "received")
+            files = GatewayFiles(config.card, config.card_keys, config.folder / "received")
             directory = partial(_payees, vault, bank)
             between = await stack.enter_async_context(
-                open_between(files, settings, books, vault, by, directory)
+                open_interbank(files, settings, books, vault, by, directory)
             )
         registry = CollectorRegistry()
         ProcessMetrics(registry)
-        watch = Watch(registry, database, unix_ms)
-        out, pain_002 = Folder(config.folder / "out"), config.order_status == "pain.002"
-        answers = Answers(database, vault, by, out, watch, unix_ms, pain_002)
-        routing = Destinations(books, vault, bank, unix_ms, by.agent, config.bank_codes)
+        watch = GatewayMetrics(registry, database, unix_ms)
+        out, pain_002 = AtomicFolder(config.folder / "out"), config.order_status == "pain.002"
+        answers = GatewayResponses(database, vault, by, out, watch, unix_ms, pain_002)
+        routing = DirectoryRouter(books, vault, bank, unix_ms, by.agent, config.bank_codes)
         handing = None if between is None else between.passing
         zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
-        paying = Paying(ledger, database, routing, handing, bank, by, zone, give_up_ms)
+        paying = PaymentProcessor(ledger, database, routing, handing, bank, by, zone, give_up_ms)
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
-        asking = Asking(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
-        parts = Parts(database, vault, paying, answers, asking, unix_ms)
-        working = Working(parts, config.open_after_s * 1_000)
+        asking = InquiryHandler(
+            vault, answers, reporter, ledger, paying, handing, by, wallet.account
+        )
+        parts = WorkerParts(database, vault, paying, answers, asking, unix_ms)
+        working = GatewayWorker(parts, config.open_after_s * 1_000)
         intake = Intake(database, vault, unix_ms, zone, ledger.claims.reused)
         await intake.begin()
         await answers.begin()
@@ -196,7 +198,7 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
             config.token,
             asking.status_from_ledger,
         )
-        passed = _nowhere if between is None else between.taking.handle
+        passed = _interbank_disabled if between is None else between.taking.handle
         server = _server(settings, config, source, served, genesis, passed)
         arriving = None if between is None else between.arriving
         notifier = _notifier(config, reporter, wallet.account)
@@ -204,14 +206,14 @@ async def open_hub(config: IsoConfig, source: Path) -> AsyncIterator[Hub]:
             with suppress(OperationalError, Refused):  # the notifier retries and logs the error
                 await notifier.start()
         monitor = Monitor(database, wallet, working, holder, unix_ms)
-        yield Hub(working, inbox, arriving, notifier, server, monitor)
+        yield RunningGateway(working, inbox, arriving, notifier, server, monitor)
 
 
 def _open_store(
     stack: AsyncExitStack, config: IsoConfig, settings: BooksConfig
 ) -> tuple[Vault, Database]:
     """Lock the folder and open the bank's store. `stack` closes them."""
-    stack.enter_context(_only_one(config.folder))
+    stack.enter_context(_folder_lock(config.folder))
     vault = open_vault(settings, config.books)
     stack.callback(vault.close)
     # Never use a replica: one that lags would wrongly show messages as new or unsigned.
@@ -240,14 +242,14 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
     if config.hold_for_s * 1_000 > longest_ms:
         raise OperationalError(f"hold_for_s: this network allows at most {longest_ms // 1_000}")
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
-    before = PaidBefore(wallet, books)
+    before = DuplicateCheck(wallet, books)
     refusals = Refusals(wallet, before, valid_for_ms)
     return Ledger(
         wallet,
         before,
         refusals,
         Returns(wallet, before),
-        Signing(wallet, valid_for_ms, hold_for_ms),
+        PaymentSigner(wallet, valid_for_ms, hold_for_ms),
         FileClaims(before, refusals, books.database, vault),
     )
 
@@ -290,7 +292,7 @@ def _server(
 ) -> ApiServer:
     """Create the HTTPS server, with the books service's certificate and authentication settings."""
     credentials = credentials_of(books, source, chain_of(genesis_hash(genesis)), parts.registry)
-    front = Front(
+    front = MiddlewareParts(
         credentials.gate(books.metrics_open),
         Quotas(REQUESTS_PER_S, 1, 1, time.monotonic, VOICE.nothing_done),
         RequestMeters(parts.registry),
@@ -301,14 +303,16 @@ def _server(
     return ApiServer(make_iso_app(parts, front, passed), context)
 
 
-async def _nowhere(_: web.Request) -> web.Response:
+async def _interbank_disabled(_: web.Request) -> web.Response:
     return problem(
         RejectReason.NOT_READY,
         "This gateway does not exchange messages with other banks' gateways.",
     )
 
 
-def _payees(vault: Vault, bank: int, look: Look, marks: Collection[str]) -> Mapping[str, AccountId]:
+def _payees(
+    vault: Vault, bank: int, look: ReadSnapshot, marks: Collection[str]
+) -> Mapping[str, AccountId]:
     return accounts_for(look.connection, vault, bank, marks)
 
 
@@ -322,7 +326,7 @@ def _wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
 
 
 @contextmanager
-def _only_one(folder: Path) -> Iterator[None]:
+def _folder_lock(folder: Path) -> Iterator[None]:
     """Lock the gateway's folder, raising `OperationalError` if another gateway holds the lock."""
     folder.mkdir(parents=True, exist_ok=True)
     handle = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -78,7 +78,7 @@ class SealedAnswer:
 def found(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, Row]:
     """Return the stored messages that have these keys."""
     rows: dict[bytes, Row] = {}
-    for some in _together(keys):
+    for some in _chunks(keys):
         for row in connection.execute(select(*_COLUMNS).where(MESSAGES.c.key.in_(some))):
             rows[row.key] = _row(row)
     return rows
@@ -121,7 +121,7 @@ def drop_unreleased(connection: Connection) -> None:
 
 def forget(connection: Connection, keys: Sequence[bytes]) -> None:
     """Delete messages and their responses, for example because a data subject is being erased."""
-    for some in _together(keys):
+    for some in _chunks(keys):
         of_them = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(some))
         connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(of_them)))
         connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(some)))
@@ -165,7 +165,7 @@ def unsign(connection: Connection, number: int, signed: bytes, now_ms: int) -> N
 
 def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
     """Schedule these messages for processing at `due_ms`, unless they are complete."""
-    for some in _together(numbers):
+    for some in _chunks(numbers):
         open_ = MESSAGES.c.number.in_(some), MESSAGES.c.state != State.ENDED
         connection.execute(update(MESSAGES).where(*open_).values(due_ms=due_ms))
 
@@ -192,7 +192,7 @@ def finish(connection: Connection, numbers: Sequence[int]) -> None:
         connection.execute(ended, [{"of": number} for number in numbers])
 
 
-def answer_first(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
+def add_interim_responses(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
     """Store interim responses for messages that have no response yet, and return those stored."""
     numbers = list({each.message for each in answers})
     open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
@@ -211,14 +211,14 @@ def staged(connection: Connection) -> list[tuple[str, int, str]]:
 
 def published(connection: Connection, ids: Sequence[str]) -> None:
     """Record that the files of these responses have been published."""
-    for some in _together(ids):
+    for some in _chunks(ids):
         connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(some)).values(staged=0))
 
 
 def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list[SealedAnswer]]:
     """Return each message's final responses, or its interim ones if there is no final one."""
     found: dict[int, list[SealedAnswer]] = defaultdict(list)
-    for some in _together(numbers):
+    for some in _chunks(numbers):
         wanted = (
             select(
                 ANSWERS.c.id,
@@ -250,7 +250,7 @@ def numbers_of(connection: Connection, file: int) -> list[int]:
 def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
     """Return those of these messages that have no final response yet."""
     rows: list[Row] = []
-    for some in _together(numbers):
+    for some in _chunks(numbers):
         wanted = select(*_COLUMNS).where(
             MESSAGES.c.number.in_(some), MESSAGES.c.state != State.ENDED
         )
@@ -288,7 +288,7 @@ _BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
 def _in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
     """Return those of these messages that are in one of `states`, locking their rows."""
     found: set[int] = set()
-    for some in _together(numbers):
+    for some in _chunks(numbers):
         wanted = select(MESSAGES.c.number).where(
             MESSAGES.c.number.in_(some), MESSAGES.c.state.in_(states)
         )
@@ -325,7 +325,7 @@ def _drop(connection: Connection, *which: ColumnElement[bool]) -> None:
         connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(keys)))
 
 
-def _together(values: Iterable[T]) -> Iterator[list[T]]:
+def _chunks(values: Iterable[T]) -> Iterator[list[T]]:
     rest = iter(values)
     while some := list(islice(rest, TOGETHER_MAX)):
         yield some

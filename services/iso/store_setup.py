@@ -3,7 +3,7 @@
 from sqlalchemy import Connection
 
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.personal_data.tables import bind
 from tallystick.services.personal_data.vault import Vault
@@ -11,6 +11,6 @@ from tallystick.services.personal_data.vault import Vault
 
 def prepare_store(connection: Connection, vault: Vault, genesis: Genesis) -> None:
     """Create or migrate the tables, and bind the store to its key database."""
-    begin_books(connection, genesis)
+    initialize_books(connection, genesis)
     migrate(connection)
     bind(connection, vault)

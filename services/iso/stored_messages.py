@@ -12,8 +12,8 @@ import msgspec
 
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
-from tallystick.services.iso.data_subjects import Originals, people_in
-from tallystick.services.iso.message_ids import PAYING, key_of, pays
+from tallystick.services.iso.data_subjects import Originals, data_subjects_of
+from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES, is_payment_message, key_of
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 PURPOSE: Final = "iso message"
@@ -48,7 +48,7 @@ class New:
 def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) -> list[New]:
     """Encrypt messages for storage, registering any new data subjects."""
     said = [(each.content, each.canonical) for each in messages if each.content is not None]
-    people = people_in(vault, said, originals)
+    people = data_subjects_of(vault, said, originals)
     sealed = vault.seal_many(
         (some, _packed(each), PURPOSE) for some, each in zip(people, messages, strict=True)
     )
@@ -82,7 +82,7 @@ def _packed(message: Message) -> bytes:
         message.reference,
         message.canonical,
         message.hash_of_parts,
-        msgspec.msgpack.encode(message.content) if pays(message) else b"",
+        msgspec.msgpack.encode(message.content) if is_payment_message(message) else b"",
     )
     return msgspec.msgpack.encode(kept)
 
@@ -92,7 +92,7 @@ def content_from(name: str, packed: bytes, canonical: bytes) -> Content | None:
     if packed:
         # Another release may have packed different fields, so fall back to the XML.
         with suppress(msgspec.ValidationError):
-            content: Content = msgspec.msgpack.decode(packed, type=PAYING[name])
+            content: Content = msgspec.msgpack.decode(packed, type=PAYMENT_CONTENT_TYPES[name])
             return content
     return read([canonical])[0].content if canonical else None
 

@@ -8,7 +8,11 @@ import re
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Final, TypeVar
 
-from tallystick.services.personal_data.identifiers import NUMBER_MARK, iban_mark, number_typed
+from tallystick.services.personal_data.identifiers import (
+    NUMBER_MARK,
+    iban_mark,
+    normalized_account_number,
+)
 from tallystick.services.personal_data.record_kinds import Separation
 from tallystick.services.personal_data.vault import PersonId
 
@@ -43,7 +47,7 @@ def new_people(
 
 def _named(separation: Separation, text: str) -> set[PersonId]:
     ibans = set(map(iban_mark, _IBAN.findall(text)))
-    numbers = set(map(number_typed, _NUMBER.findall(text)))
+    numbers = set(map(normalized_account_number, _NUMBER.findall(text)))
     return {
         owner
         for mark, owner in separation.owners.items()

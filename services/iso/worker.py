@@ -16,11 +16,11 @@ import structlog
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.inquiries import Answered
-from tallystick.services.iso.message_ids import key_of, keys_of, pays
-from tallystick.services.iso.payment_processor import Paid, Paying
+from tallystick.services.iso.inquiries import InquiryResults
+from tallystick.services.iso.message_ids import is_payment_message, key_of, keys_of
+from tallystick.services.iso.payment_processor import Paid, PaymentProcessor
 from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, Verdict, refused
-from tallystick.services.iso.responses import Answers
+from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import unsealed
 from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
@@ -29,46 +29,46 @@ BATCH: Final = 500
 """Maximum number of messages per batch."""
 BATCHES_MAX: Final = 4
 """Maximum number of concurrent batches. While one waits for its block, the next is signed."""
-AGAIN_MS: Final = 5_000
+RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
-ASK_MS: Final = 30_000
+RECALL_RECHECK_MS: Final = 30_000
 """Delay before rechecking an undecided recall."""
 HELD_MS_MAX: Final = 60_000
 """The longest interval between two lookups of a held payment. It grows with the payment's age."""
 FAULT_MS: Final = 60_000
 """Delay before retrying a message that caused an internal error."""
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """Interval at which the store is polled for due messages if the worker is not woken."""
-TROUBLE_S: Final = 2.0
+ERROR_PAUSE_S: Final = 2.0
 """Pause after an operational error, such as an unavailable database."""
 
 log = structlog.get_logger("iso")
 
 
-class Asked(Protocol):
+class InquiryResponder(Protocol):
     """Answers non-payment messages, such as status requests and recalls."""
 
-    async def answer(self, asked: Sequence[Paid]) -> Answered:
+    async def answer(self, asked: Sequence[Paid]) -> InquiryResults:
         """Return the responses that are available now. Messages without a final one are retried."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class WorkerParts:
     """The dependencies of the gateway's worker."""
 
     database: Database
     vault: Vault
-    paying: Paying
-    answers: Answers
-    asked: Asked
+    paying: PaymentProcessor
+    answers: GatewayResponses
+    asked: InquiryResponder
     now_ms: Callable[[], int]
 
 
-class Working:
+class GatewayWorker:
     """The gateway's main loop, which pays or answers each due message."""
 
-    def __init__(self, parts: Parts, open_after_ms: int) -> None:
+    def __init__(self, parts: WorkerParts, open_after_ms: int) -> None:
         """Set up the worker. A payment that has no outcome after `open_after_ms` is reported as
         PDNG.
         """
@@ -105,18 +105,18 @@ class Working:
                 room.release()
                 self._called.clear()
                 try:
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_INTERVAL_S):
                         await self._called.wait()
                 except TimeoutError:
                     continue
 
     async def _keep_informed(self) -> None:
         while True:
-            await asyncio.sleep(AGAIN_MS / 1_000)
+            await asyncio.sleep(RECHECK_MS / 1_000)
             try:
                 await self.inform()
             except (OperationalError, OSError) as error:
-                self._rest(error)
+                self._record_error(error)
 
     async def inform(self) -> None:
         """Publish responses that an error has delayed, and report PDNG for overdue payments.
@@ -125,7 +125,7 @@ class Working:
         """
         parts, after = self._parts, 0
         await parts.answers.catch_up()
-        before_ms = parts.now_ms() - self._open_after_ms - AGAIN_MS
+        before_ms = parts.now_ms() - self._open_after_ms - RECHECK_MS
         while rows := await parts.database.read(store.unanswered, before_ms, after):
             await self.say_open(rows)
             after = max(row.number for row in rows)
@@ -135,7 +135,7 @@ class Working:
         try:
             return await parts.database.read(store.due, parts.now_ms(), BATCH, list(self._busy))
         except OperationalError as error:
-            self._rest(error)
+            self._record_error(error)
             return []
 
     async def _work(self, rows: Sequence[store.Row]) -> None:
@@ -144,8 +144,8 @@ class Working:
             await self._answer(rows)
             self._error = ""
         except (OperationalError, Refused, OSError) as error:
-            self._rest(error)
-            await asyncio.sleep(TROUBLE_S)
+            self._record_error(error)
+            await asyncio.sleep(ERROR_PAUSE_S)
         except Exception:  # one message must not keep the others from being answered
             if len(rows) > 1:
                 for row in rows:
@@ -158,7 +158,7 @@ class Working:
             for row in rows:
                 self._busy.pop(row.number, None)
 
-    def _rest(self, error: Exception) -> None:
+    def _record_error(self, error: Exception) -> None:
         if self._error != str(error):
             log.warning("message processing is blocked; will retry", why=str(error))
         self._error = str(error)
@@ -175,7 +175,7 @@ class Working:
             # A data subject was erased, or this is a whole pain.001, whose orders are answered.
             if message is None or message.content is None:
                 gone.append(row.number)
-            elif not pays(message):
+            elif not is_payment_message(message):
                 asked.append((row, message))
             elif row.key not in keys_of(message):
                 conflicting.append((row, message))
@@ -204,12 +204,14 @@ class Working:
         ids = {row.number: key_of(message) for row, message in conflicting}
         first = await parts.database.read(store.found, set(ids.values()))
         pending = {key for key, row in first.items() if row.state is not State.ENDED}
-        closed = await parts.paying.close_ids(dict.fromkeys(set(ids.values()) - pending, _TWICE))
+        closed = await parts.paying.close_ids(
+            dict.fromkeys(set(ids.values()) - pending, _REUSED_UETR)
+        )
         await parts.answers.say(
-            [(*it, _TWICE) for it in conflicting if ids[it[0].number] in closed]
+            [(*it, _REUSED_UETR) for it in conflicting if ids[it[0].number] in closed]
         )
         left = [row.number for row, _ in conflicting if ids[row.number] not in closed]
-        await parts.database.write(store.postpone, left, parts.now_ms() + AGAIN_MS)
+        await parts.database.write(store.postpone, left, parts.now_ms() + RECHECK_MS)
 
     async def _ask(self, asked: Sequence[Paid]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
@@ -219,9 +221,9 @@ class Working:
         await parts.answers.open(answered.interim)
         await parts.database.keep(store.finish, answered.silent)
         now_ms = parts.now_ms()
-        await parts.database.write(store.postpone, answered.later, now_ms + AGAIN_MS)
+        await parts.database.write(store.postpone, answered.later, now_ms + RECHECK_MS)
         open_ = {each.row.number for each in answered.interim}
-        await parts.database.write(store.postpone, list(open_), now_ms + ASK_MS)
+        await parts.database.write(store.postpone, list(open_), now_ms + RECALL_RECHECK_MS)
 
     async def _pay(self, paid: Mapping[int, Paid]) -> None:
         parts, left = self._parts, dict(paid)
@@ -236,9 +238,9 @@ class Working:
         for number, (row, message) in left.items():
             verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
             if verdict.is_held or age_ms > self._open_after_ms:
-                pending.append((row, message, verdict.text or NOT_YET))
-            steps = max(1, age_ms // (10 * AGAIN_MS)) if verdict.is_held else 1
-            by_delay[min(HELD_MS_MAX, steps * AGAIN_MS)].append(number)
+                pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
+            steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_held else 1
+            by_delay[min(HELD_MS_MAX, steps * RECHECK_MS)].append(number)
         await parts.answers.say_open(pending)
         for delay_ms, numbers in by_delay.items():
             await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
@@ -249,12 +251,16 @@ class Working:
         messages = await asyncio.to_thread(unsealed, self._parts.vault, pairs)
         said = zip(rows, messages, strict=True)
         await self._parts.answers.say_open(
-            [(row, each, NOT_YET) for row, each in said if each is not None and pays(each)]
+            [
+                (row, each, OUTCOME_UNKNOWN_TEXT)
+                for row, each in said
+                if each is not None and is_payment_message(each)
+            ]
         )
 
 
-NOT_YET: Final = "The outcome of the payment is not known yet."
-_TWICE: Final[Verdict] = refused(
+OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."
+_REUSED_UETR: Final[Verdict] = refused(
     OTHER_CONTENT,
     "An earlier message with this UETR had different content and may have settled. Do not pay "
     "again. Request its status with a pacs.028.",

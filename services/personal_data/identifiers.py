@@ -35,17 +35,15 @@ def account_mark(account: bytes) -> str:
 
 def iban_mark(iban: str) -> str:
     """Return the identifier for an IBAN, ignoring case and spacing."""
-    return f"iban:{_pressed(iban)}"
+    return f"iban:{_alphanumeric_upper(iban)}"
 
 
 def number_mark(bic: str, number: str) -> str:
     """Return the identifier for an account number at a bank. A head office's BIC8 and BIC11
     match.
     """
-    bank = _pressed(bic)
-    return (
-        f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_pressed(number)}"
-    )
+    bank = _alphanumeric_upper(bic)
+    return f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_alphanumeric_upper(number)}"
 
 
 def name_mark(name: str) -> str:
@@ -60,29 +58,29 @@ def folded(text: str) -> str:
     return " ".join(normalize("NFKC", plain(text)).casefold().split())[:_FOLDED_MAX]
 
 
-def marks_typed(text: str) -> list[str]:
+def marks_for_query(text: str) -> list[str]:
     """Return the identifiers that a search text could mean.
 
     It is always treated as a name and a user, and may also be a ledger account, an IBAN or
     `BIC/number`.
     """
     found = [name_mark(text), USER + text.strip().removeprefix("token:")]
-    pressed = _pressed(text)
+    pressed = _alphanumeric_upper(text)
     bank, slash, number = text.partition("/")
     if re.fullmatch(r"(0X)?[0-9A-F]{40}", pressed):
         found.insert(0, account_mark(bytes.fromhex(pressed[-40:])))
     elif re.fullmatch(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{8,30}", pressed):
         found.insert(0, iban_mark(text))
-    if slash and _pressed(bank) and _pressed(number):
+    if slash and _alphanumeric_upper(bank) and _alphanumeric_upper(number):
         found.insert(0, number_mark(bank, number))
     return found
 
 
-def number_typed(text: str) -> str:
+def normalized_account_number(text: str) -> str:
     """Return the text as a normalized account number, or "" if it contains no digit."""
-    pressed = _pressed(text)
+    pressed = _alphanumeric_upper(text)
     return pressed if any(each.isdecimal() for each in pressed) else ""
 
 
-def _pressed(text: str) -> str:
+def _alphanumeric_upper(text: str) -> str:
     return re.sub(r"[\W_]", "", normalize("NFKC", text)).upper()

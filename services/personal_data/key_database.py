@@ -93,7 +93,7 @@ def open_keys(url: str, folder: Path) -> Keys:
 
 
 @contextmanager
-def _worded(
+def _translated_errors(
     sentence_of: Callable[[BaseException], str | None],
     where: str,
     label: str = "the key database",
@@ -148,7 +148,7 @@ class SqliteKeys:
         return self.path.exists() and self.path.stat().st_size > 0
 
     def make(self) -> None:
-        with _worded(sqlite_error_message, self.where):
+        with _translated_errors(sqlite_error_message, self.where):
             try:
                 os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             except FileExistsError:
@@ -167,7 +167,7 @@ class SqliteKeys:
     def _run(self, engine: Engine, work: Callable[[Connection], T]) -> T:
         if not self.exists():  # SQLite would create the file
             raise OperationalError(missing(self.where))
-        with _worded(sqlite_error_message, self.where), engine.begin() as connection:
+        with _translated_errors(sqlite_error_message, self.where), engine.begin() as connection:
             return work(connection)
 
     def scrub(self) -> None:
@@ -176,7 +176,10 @@ class SqliteKeys:
         `secure_delete` alone misses the stale copies that a page keeps of rows moved to another.
         """
         journal = self.path.with_name(self.path.name + "-journal")
-        with _worded(sqlite_error_message, self.where), self._reading.connect() as connection:
+        with (
+            _translated_errors(sqlite_error_message, self.where),
+            self._reading.connect() as connection,
+        ):
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM")
             driver.execute("BEGIN EXCLUSIVE")
@@ -203,7 +206,10 @@ class SqliteKeys:
         """Do nothing: a process that can write the file can also scrub it."""
 
     def copy_to(self, path: Path) -> None:
-        with _worded(sqlite_error_message, self.where), self._reading.connect() as connection:
+        with (
+            _translated_errors(sqlite_error_message, self.where),
+            self._reading.connect() as connection,
+        ):
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM INTO ?", [os.fspath(path)])
 
@@ -283,7 +289,7 @@ class PostgresKeys:
             finally:
                 engine.dispose()
 
-        with _worded(sqlite_error_message, str(path)):
+        with _translated_errors(sqlite_error_message, str(path)):
             self._run(copy, "REPEATABLE READ")
 
     def _run(self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED") -> T:
@@ -293,7 +299,7 @@ class PostgresKeys:
                 async with connection.begin():
                     return await connection.run_sync(work)
 
-        with _worded(postgres_error_message, self.where, self._label):
+        with _translated_errors(postgres_error_message, self.where, self._label):
             future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # called in another database's transaction; do not block its loop
                 return await_only(asyncio.wrap_future(future))
@@ -320,7 +326,10 @@ def store_secret(url: str, folder: Path) -> bytes | None:
     path = folder / url.removeprefix("sqlite:///")
     if not path.exists():
         return None
-    with _worded(sqlite_error_message, str(path)), closing(sqlite3.connect(path, BUSY_S)) as store:
+    with (
+        _translated_errors(sqlite_error_message, str(path)),
+        closing(sqlite3.connect(path, BUSY_S)) as store,
+    ):
         exists = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
         row = store.execute(query).fetchone() if exists.fetchone() else None
         return None if row is None else bytes(row[0])

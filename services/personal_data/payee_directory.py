@@ -47,7 +47,7 @@ KIND: Final = "payee"
 """The record kind of the links between entries and their data subjects."""
 TOGETHER_MAX: Final = 10_000
 """Maximum number of payees in one change."""
-WRONG_MAX: Final = 1_000
+CONFLICTS_MAX: Final = 1_000
 """Maximum number of conflicts reported for one change."""
 LISTED_MAX: Final = 200
 
@@ -95,7 +95,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Wrong:
+class PayeeConflict:
     """A conflict that prevents a payee from being added."""
 
     place: int
@@ -105,7 +105,7 @@ class Wrong:
 
 
 @dataclass(frozen=True, slots=True)
-class Added:
+class AddPayeesResult:
     """The result of adding payees. If `wrong` is not empty, nothing was changed."""
 
     added: int = 0
@@ -113,7 +113,7 @@ class Added:
     """The number of payees that were already in the directory with the same data."""
     replaced: int = 0
     """The number of earlier entries that were replaced."""
-    wrong: tuple[Wrong, ...] = ()
+    wrong: tuple[PayeeConflict, ...] = ()
 
 
 def account_for(
@@ -255,7 +255,7 @@ def add(
     *,
     replace: bool = False,
     check: bool = False,
-) -> Added:
+) -> AddPayeesResult:
     """Add payees to a bank's directory. If any of them has a conflict, none is added.
 
     Args:
@@ -271,10 +271,10 @@ def add(
         )
     plan = _plan(connection, vault, bank, payees)
     if plan.twice or (plan.taken and not replace):
-        return Added(wrong=(*plan.twice, *plan.taken)[:WRONG_MAX])
+        return AddPayeesResult(wrong=(*plan.twice, *plan.taken)[:CONFLICTS_MAX])
     new = plan.new
     if check or not new:
-        return Added(len(new), len(payees) - len(new), len(plan.ending))
+        return AddPayeesResult(len(new), len(payees) - len(new), len(plan.ending))
     _end(connection, plan.ending, author, now_ms)
     people = vault.persons([_person_marks(each, shared) for each in new])
     ids = [now_ms.to_bytes(6) + urandom(10) for _ in new]
@@ -289,7 +289,7 @@ def add(
     connection.execute(insert(PAYEES), rows)
     mark(connection, vault, bank, zip(ids, new, strict=True))
     link(connection, KIND, zip(people, ids, strict=True))
-    return Added(len(new), len(payees) - len(new), len(plan.ending))
+    return AddPayeesResult(len(new), len(payees) - len(new), len(plan.ending))
 
 
 def remove(connection: Connection, bank: int, id_: bytes, author: str, now_ms: int) -> None:
@@ -387,9 +387,9 @@ class _Plan:
     new: Sequence[Payee]
     ending: Collection[bytes]
     """The ids of existing entries that conflict with the new payees."""
-    taken: Sequence[Wrong]
+    taken: Sequence[PayeeConflict]
     """The same conflicts, reported for the new payees."""
-    twice: Sequence[Wrong]
+    twice: Sequence[PayeeConflict]
     """Conflicts that replacing cannot resolve, such as duplicates within the list."""
 
 
@@ -400,36 +400,36 @@ def _plan(connection: Connection, vault: Vault, bank: int, payees: Sequence[Paye
     new: dict[Payee, None] = {}
     said: dict[str, Payee] = {}
     ending: set[bytes] = set()
-    taken: list[Wrong] = []
-    twice: list[Wrong] = []
+    taken: list[PayeeConflict] = []
+    twice: list[PayeeConflict] = []
     for place, payee in enumerate(payees):
         called = there.get(name_mark(payee.name), ())
-        if payee in new or any(_is_said(payee, each.payee) for each in called):
+        if payee in new or any(_is_already_listed(payee, each.payee) for each in called):
             continue
         new[payee] = None
         for mark in payee.own_marks or (name_mark(payee.name),):
             field, in_the_way = mark.partition(":")[0], there.get(mark, ())
             if (other := said.setdefault(mark, payee)) is not payee:
                 sentence = f"appears twice, also for {other.name} at {other.account.hex()}"
-                twice.append(Wrong(place, field, sentence))
+                twice.append(PayeeConflict(place, field, sentence))
             elif len(in_the_way) > 1:
                 sentence = (
                     f"is already used by {len(in_the_way)} payees; add an IBAN, or remove those "
                     "entries"
                 )
-                twice.append(Wrong(place, field, sentence))
+                twice.append(PayeeConflict(place, field, sentence))
             elif in_the_way:
                 ending.add(in_the_way[0].id)
-                taken.append(Wrong(place, field, _has_it(in_the_way[0].payee)))
+                taken.append(PayeeConflict(place, field, _conflict_message(in_the_way[0].payee)))
     return _Plan(tuple(new), ending, taken, twice)
 
 
-def _is_said(payee: Payee, known: Payee) -> bool:
+def _is_already_listed(payee: Payee, known: Payee) -> bool:
     """Return whether an existing entry already contains all of a payee's data."""
     return payee == known or (not payee.own_marks and payee.account == known.account)
 
 
-def _has_it(other: Payee) -> str:
+def _conflict_message(other: Payee) -> str:
     return (
         f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
         "entry, or remove it first"

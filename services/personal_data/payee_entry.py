@@ -69,7 +69,7 @@ class Payee:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class PayeeQuery:
     """The possible interpretations of a search text for a payee."""
 
     marks: tuple[str, ...]
@@ -104,7 +104,7 @@ def payee_of(
     return Payee(name, account, iban, bic, number)
 
 
-def reading_of(text: str) -> Reading:
+def parse_payee_query(text: str) -> PayeeQuery:
     """Return all identifiers that a search text could mean. A name can look like a BIC, for
     example.
     """
@@ -118,7 +118,7 @@ def reading_of(text: str) -> Reading:
         marks.append(bank_mark(bank))
     elif (both := _AT_BANK.fullmatch(capitals)) and any(map(str.isdigit, both[2])):
         marks += [] if _bank_fault(both[1]) else [number_mark(bank_code(both[1]), both[2])]
-    return Reading(tuple(marks), fault)
+    return PayeeQuery(tuple(marks), fault)
 
 
 def compact(text: str) -> str:

@@ -15,7 +15,7 @@ from tallystick.services.personal_data.payee_directory import (
     mark,
 )
 from tallystick.services.personal_data.person_keys import batched
-from tallystick.services.personal_data.record_kinds import SAMPLE, After, Kind, Record, Somebody
+from tallystick.services.personal_data.record_kinds import SAMPLE, After, DataSubject, Kind, Record
 from tallystick.services.personal_data.tables import linked, unlink
 from tallystick.services.personal_data.vault import Vault
 
@@ -23,7 +23,7 @@ RENEWED: Final = 1_000
 """Number of entries whose search tokens are rewritten per transaction."""
 
 
-def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
     ids = sorted(linked(connection, KIND, somebody.ids))
     for entry in entries(connection, vault, ids):
         payee = entry.payee
@@ -46,7 +46,7 @@ def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator
         yield Record(entry.added_ms, {name: text for name, text in says.items() if text})
 
 
-def _erase(connection: Connection, somebody: Somebody) -> int:
+def _erase(connection: Connection, somebody: DataSubject) -> int:
     ids = linked(connection, KIND, somebody.ids)
     for some in batched(ids):
         connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(some)))

@@ -18,7 +18,7 @@ SAMPLE: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Somebody:
+class DataSubject:
     """A data subject, with all of their ids and identifiers (`marks`)."""
 
     ids: tuple[PersonId, ...]
@@ -64,15 +64,15 @@ class Kind:
 
     name: str
     """The plural display name, such as `references`."""
-    about: Callable[[Connection, Vault, Somebody], Iterable[Record]]
+    about: Callable[[Connection, Vault, DataSubject], Iterable[Record]]
     """Return the records about a data subject, oldest first."""
-    erase: Callable[[Connection, Somebody], int]
+    erase: Callable[[Connection, DataSubject], int]
     """Delete a data subject's rows, including those shared with others, and return their count."""
     renew: Callable[[Connection, Vault, After | None], After | None] | None = None
     """Rewrite the search tokens (`Vault.tokens`) of about 1,000 rows, and return the next cursor,
     or None at the end. Not set for kinds without tokens.
     """
-    shared: Callable[[Connection, Vault, Somebody, Somebody], int] | None = None
+    shared: Callable[[Connection, Vault, DataSubject, DataSubject], int] | None = None
     """Count the second person's records that erasing the first would delete. Not needed for records
     that are linked (`tables.link`) to all of their data subjects.
     """

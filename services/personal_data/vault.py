@@ -31,9 +31,9 @@ from tallystick.services.personal_data.identifier_cipher import MarkCipher
 from tallystick.services.personal_data.identifiers import (
     NAME,
     USER,
-    marks_typed,
+    marks_for_query,
     name_mark,
-    number_typed,
+    normalized_account_number,
 )
 from tallystick.services.personal_data.key_database import Keys, open_keys, store_secret
 from tallystick.services.personal_data.key_location import Settings, keys_url
@@ -52,9 +52,9 @@ PersonId = NewType("PersonId", bytes)
 Sealing = tuple[Sequence[PersonId], bytes, str]
 """The data subjects, the bytes to encrypt or decrypt, and the purpose (associated data)."""
 
-REMEMBERED_S: Final = 5.0
+KEY_CACHE_S: Final = 5.0
 """Lifetime of the key cache. Another process may still decrypt for this long after an erasure."""
-REMEMBERED_MAX: Final = 5_000
+KEY_CACHE_MAX: Final = 5_000
 """Maximum number of cached keys, not counting those needed by the current call."""
 TOKEN_BYTES: Final = 16
 _SEALED: Final = b"\x01"
@@ -78,7 +78,7 @@ def open_vault(config: Settings, source: Path) -> "Vault":
     return Vault(keys, read_secret=lambda: store_secret(config.database, folder))
 
 
-class _Remembered:
+class _KeyCache:
     """A cache of recently read keys and secrets."""
 
     def __init__(self, now_s: float) -> None:
@@ -107,7 +107,7 @@ class Vault:
         self._clock_s = clock_s
         self._read_secret = read_secret
         self._mark_cipher: MarkCipher | None = None
-        self._remembered: _Remembered | None = None
+        self._remembered: _KeyCache | None = None
         self._forgetting: threading.Timer | None = None
 
     def begin(self, secret: bytes | None = None) -> bytes:
@@ -203,9 +203,9 @@ class Vault:
             if text.startswith(NAME):
                 alone = persons.known(connection, cipher, [[name_mark(text.removeprefix(NAME))]])
                 return [PersonId(each) for each in alone if each is not None]
-            typed = [text] if text.startswith(USER) else marks_typed(text)
+            typed = [text] if text.startswith(USER) else marks_for_query(text)
             each = {one for mark in typed for one in persons.found(connection, cipher, mark)}
-            if number := number_typed(text):
+            if number := normalized_account_number(text):
                 each.update(persons.with_number(connection, cipher, number))
             return sorted(map(PersonId, each))
 
@@ -229,7 +229,7 @@ class Vault:
             cipher = self.mark_cipher
             marks = self.keys.read(lambda keys: persons.marks_by_id(keys, cipher, wanted))
             found |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
-            if len(remembered) < REMEMBERED_MAX:
+            if len(remembered) < KEY_CACHE_MAX:
                 remembered.update(found)
         return found
 
@@ -383,7 +383,7 @@ class Vault:
         self.forget()
 
     def forget(self) -> None:
-        """Clear the key cache. This also happens automatically `REMEMBERED_S` after it was
+        """Clear the key cache. This also happens automatically `KEY_CACHE_S` after it was
         created.
         """
         self._remembered = None
@@ -394,17 +394,17 @@ class Vault:
         self.forget()
         self.keys.close()
 
-    def _fresh(self) -> _Remembered:
+    def _fresh(self) -> _KeyCache:
         """Return the key cache, replacing it if it has expired. A timer also clears it when
         idle.
         """
         remembered = self._remembered
-        if remembered is not None and self._clock_s() - remembered.since_s < REMEMBERED_S:
+        if remembered is not None and self._clock_s() - remembered.since_s < KEY_CACHE_S:
             return remembered
-        remembered = self._remembered = _Remembered(self._clock_s())
+        remembered = self._remembered = _KeyCache(self._clock_s())
         if self._forgetting is not None:
             self._forgetting.cancel()
-        self._forgetting = threading.Timer(REMEMBERED_S, self.forget)
+        self._forgetting = threading.Timer(KEY_CACHE_S, self.forget)
         self._forgetting.daemon = True
         self._forgetting.start()
         return remembered
@@ -430,7 +430,7 @@ class Vault:
         }
         if wanted := people - keys.keys():
             keys |= self.keys.read(lambda connection: persons.keys_of(connection, wanted))
-        if max(len(remembered.keys) + len(wanted), len(remembered.ciphers)) > REMEMBERED_MAX:
+        if max(len(remembered.keys) + len(wanted), len(remembered.ciphers)) > KEY_CACHE_MAX:
             remembered.keys.clear()
             remembered.ciphers.clear()
         remembered.keys.update(keys)
@@ -438,7 +438,7 @@ class Vault:
 
 
 def _cipher(
-    remembered: _Remembered, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
+    remembered: _KeyCache, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
 ) -> AESGCMSIV | None:
     cipher = remembered.ciphers.get(group)
     if cipher is None:

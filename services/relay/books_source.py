@@ -6,7 +6,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.network_check import check_network
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.relay.event_reader import EventBatch, EventFilter, events_after
 
@@ -39,5 +39,5 @@ class BooksSource:
             self._is_known = True
 
 
-def _newest(look: Look) -> AsOf:
+def _newest(look: ReadSnapshot) -> AsOf:
     return look.as_of

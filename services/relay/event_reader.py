@@ -18,7 +18,7 @@ from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.books import view_models
-from tallystick.services.books.cursor import INDEX_MAX, Place, last_of, place_at
+from tallystick.services.books.cursor import INDEX_MAX, Place, last_position_in, place_at
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -27,14 +27,14 @@ from tallystick.services.books.queries.index_ranges import (
     side_range,
 )
 from tallystick.services.books.queries.name_lookup import assets, parties
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
     known_findings,
     status_of,
 )
-from tallystick.services.books.visibility import RULED, SEEN, Shown, Side
+from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, ViewerSide
 from tallystick.services.relay.cloud_events import Entry, Event, Finding, Party
 
 
@@ -47,11 +47,11 @@ class EventFilter:
     for_bank: bool
     """True if the audience is the accounts' banks, False if it is the account holders."""
 
-    def shown(self, leg: int) -> frozenset[Shown]:
+    def shown(self, leg: int) -> frozenset[PaymentDetail]:
         """Return the payment details that the audience may see for this leg."""
         if self.for_bank:
-            return SEEN[Side.PAYER_BANK if leg == PAYER else Side.PAYEE_BANK]
-        return SEEN[Side.PAYER if leg == PAYER else Side.PAYEE]
+            return VISIBLE_DETAILS[ViewerSide.PAYER_BANK if leg == PAYER else ViewerSide.PAYEE_BANK]
+        return VISIBLE_DETAILS[ViewerSide.PAYER if leg == PAYER else ViewerSide.PAYEE]
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +77,11 @@ class EventBatch:
         return self.until >= self.newest
 
 
-def events_after(look: Look, wanted: EventFilter, after: Place, payments_max: int) -> EventBatch:
+def events_after(
+    look: ReadSnapshot, wanted: EventFilter, after: Place, payments_max: int
+) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
-    rows, newest = look.tables.payments.c, last_of(look.as_of.height)
+    rows, newest = look.tables.payments.c, last_position_in(look.as_of.height)
     if newest <= after.position:
         return EventBatch((), place_at(newest), look.as_of.time_ms, look.as_of)
     end = look.connection.execute(
@@ -104,7 +106,7 @@ def events_after(look: Look, wanted: EventFilter, after: Place, payments_max: in
     return EventBatch(_events(look, wanted, found), place_at(until), time_ms, look.as_of)
 
 
-def _time_ms(look: Look, height: int) -> int:
+def _time_ms(look: ReadSnapshot, height: int) -> int:
     blocks = look.tables.blocks.c
     found = look.connection.execute(select(blocks.time_ms).where(blocks.height == height))
     time_ms: int = found.scalar_one()
@@ -120,7 +122,9 @@ processing time.
 """
 
 
-def _events(look: Look, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]) -> list[Event]:
+def _events(
+    look: ReadSnapshot, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]
+) -> list[Event]:
     numbers = {row[2] for row in rows} | {row[3] for row in rows}
     people = {
         number: Party(party.account.hex(), party.participant, party.bank)
@@ -131,7 +135,7 @@ def _events(look: Look, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]) ->
     for position, leg, own, other, code, moved, balance, amount, *outcome in rows:
         number, why, id_, seen, ms, kind, cause = outcome
         shown, asset, status = wanted.shown(leg), codes[code], status_of(kind, number, cause)
-        if number == Status.HELD and Shown.WAITS not in shown:
+        if number == Status.HELD and PaymentDetail.WAITS not in shown:
             continue
         is_unknown = status is UnknownStatus.UNKNOWN
         if is_unknown and balance is None:  # the account has no entry for this payment
@@ -149,15 +153,15 @@ def _events(look: Look, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]) ->
             status=STATUS_NAMES[status],
             reason=_reason(why, shown) if why else None,
             id=id_.hex(),
-            findings=_findings(seen) if seen and Shown.FINDINGS in shown else (),
+            findings=_findings(seen) if seen and PaymentDetail.FINDINGS in shown else (),
         )
         found.append(Event(entry, leg))
     return found
 
 
-def _reason(number: int, shown: frozenset[Shown]) -> str | None:
+def _reason(number: int, shown: frozenset[PaymentDetail]) -> str | None:
     reason = BY_NUMBER.get(number)
-    if reason is None or (reason in RULED and Shown.RULED not in shown):
+    if reason is None or (reason in RULED and PaymentDetail.RULED not in shown):
         return None
     return reason.code
 

@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.process.supervisor import (
     EXIT_OK,
-    NodeComponent,
+    Component,
     Supervisor,
     no_op,
     run_service,
@@ -85,8 +85,8 @@ async def _run(
             raise
 
     parts = (
-        NodeComponent("database", no_op, database.close),
-        NodeComponent("server", server.start, server.stop),
+        Component("database", no_op, database.close),
+        Component("server", server.start, server.stop),
     )
     try:
         await Supervisor(parts).run_task(publish, END_S)

@@ -31,7 +31,7 @@ async def two_customers(database, vault):
         ((max_.account, b"\2" * 32), "Rückzahlung an Erika"),
         ((max_.account, b"\3" * 32), "Gebühr Max"),
     ]
-    await database.keep(payment_references.note, vault, named, town.now_ms)
+    await database.keep(payment_references.store_references, vault, named, town.now_ms)
     await database.keep(notes.write, vault, BANK, erika.account, None, "Erika rief an", 5)
     await database.keep(notes.write, vault, BANK, max_.account, None, "Max rief an", 6)
     app = Viewer("token:erika@example", accounts=frozenset({erika.account}))

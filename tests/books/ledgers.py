@@ -51,14 +51,14 @@ from tallystick.node.core.ledger.block_record import BlockRecord, BlockRecord2
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.storage.memory_store import MemoryStore
-from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.block_store.block_ranges import store_ranges
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.vault import Vault
 from tests.deciding import money_of
 from tests.sim.crypto import Purse, VoteKeys, spend_public
@@ -435,8 +435,8 @@ async def filled_books(database: Database, town: Town, vault: Vault | None = Non
     from tests.books.runs import runs_of  # avoids a circular import of `Town`
 
     await database.write(migrate)
-    await database.write(begin_books, town.genesis)
-    checker = Checker(town.genesis, 0, town.blocks[0].header.parent_link)
-    await database.write(keep_runs, [checker.take(data) for data in runs_of(town)])
+    await database.write(initialize_books, town.genesis)
+    checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
+    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)])
     await database.write(BlockWriter().write, town.blocks)
     return Books(database, town.genesis, vault=vault)

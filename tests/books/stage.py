@@ -18,21 +18,21 @@ from prometheus_client import CollectorRegistry
 from sqlalchemy import Connection
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMeters
-from tallystick.server.http.middleware import Front
+from tallystick.server.http.middleware import MiddlewareParts
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.api.app import AGAIN, VOICE, make_books_app
-from tallystick.services.books.api.block_waiters import Watch
-from tallystick.services.books.api.dependencies import BooksParts
-from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.api.block_waiters import BlockWatcher
+from tallystick.services.books.api.dependencies import BooksDependencies
+from tallystick.services.books.block_store.block_ranges import store_ranges
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.tables import bind
 from tests.books.keys import new_vault
 from tests.books.ledgers import Holder, Town
@@ -68,24 +68,24 @@ class BooksStage:
         self.supervisor = self.token("read:all")
         self._writer = BlockWriter()
         first = town.blocks[0].header.parent_link if town.blocks else town.ledger.link
-        self._checker = Checker(town.genesis, 0, first)
+        self._checker = BlockRangeVerifier(town.genesis, 0, first)
         crt, key = certificate_files(folder, "books")
         self.jwks = folder / "jwks.json"
         self.jwks.write_bytes(self.issuer.jwks())
         registry = CollectorRegistry()
-        self.credentials = Credentials(
+        self.credentials = CredentialStore(
             self.jwks, None, self.chain, self.clock.now_ms, registry, issuers
         )
-        self.front = Front(
+        self.front = MiddlewareParts(
             self.credentials.gate(),
             Quotas(requests_per_s, 1, 1, time.monotonic, AGAIN),
             RequestMeters(registry),
             self.credentials,
             VOICE,
         )
-        self.parts = BooksParts(
+        self.parts = BooksDependencies(
             self.books,
-            Watch(self.books, look_s=0.005),
+            BlockWatcher(self.books, look_s=0.005),
             zone=ZoneInfo(zone),
             registry=registry,
             now_ms=self.clock.now_ms,
@@ -121,7 +121,7 @@ class BooksStage:
         runs = [self._checker.take(data) for data in runs_of(self.town, self._checker.height + 1)]
 
         def work(connection: Connection) -> None:
-            keep_runs(connection, runs)
+            store_ranges(connection, runs)
             self._writer.write(connection, [block for run in runs for block in run.blocks])
 
         self.run(self.database.write(work))
@@ -132,7 +132,7 @@ class BooksStage:
 
     def __enter__(self) -> Self:
         self._thread.start()
-        self.run(self.database.write(begin_books, self.town.genesis))
+        self.run(self.database.write(initialize_books, self.town.genesis))
         self.run(self.database.write(migrate))
         self.run(self.database.write(bind, self.vault))
         if self.town.blocks:

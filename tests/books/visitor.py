@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
-from tallystick.services.books.web.payment_form import Paying
+from tallystick.services.books.web.payment_form import TransactionSubmitter
 from tests.books.ledgers import Town
 from tests.books.stage import BooksStage
 
@@ -32,7 +32,7 @@ class PagesStage(BooksStage):
         folder: Path,
         town: Town,
         zone: str = "Europe/Zurich",
-        pays: Paying | None = None,
+        pays: TransactionSubmitter | None = None,
         **more: Any,
     ) -> None:
         super().__init__(folder, town, zone=zone, **more)

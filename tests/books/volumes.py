@@ -26,7 +26,10 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books, standing
+from tallystick.services.books.projection.table_generations import (
+    generation_state,
+    initialize_books,
+)
 from tests.books.ledgers import START_MS, town_genesis
 
 PER_BLOCK: Final = 500
@@ -107,8 +110,8 @@ class Volume:
 async def fill(url: str, payments: int) -> None:
     """Fill an empty database, and print the cost per payment."""
     genesis, database, writer = town_genesis(), open_database(url), BlockWriter()
-    await database.write(begin_books, genesis)
-    begun = await database.write(standing)
+    await database.write(initialize_books, genesis)
+    begun = await database.write(generation_state)
     assert begun is not None
     spent_s, written, waiting = 0.0, 0, list[Block]()
 

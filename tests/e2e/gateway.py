@@ -11,7 +11,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.services.iso import store
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.service import Hub, open_hub
+from tallystick.services.iso.service import RunningGateway, open_gateway
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, document
 
@@ -23,7 +23,7 @@ def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> s
 class Running:
     """A running gateway that the test drives step by step."""
 
-    def __init__(self, hub: Hub, office: Path) -> None:
+    def __init__(self, hub: RunningGateway, office: Path) -> None:
         self.hub, self.out = hub, office / "messages" / "out"
         self.database = hub.working._parts.database
 
@@ -52,7 +52,7 @@ class Running:
 @asynccontextmanager
 async def running(office: Path, **settings: object) -> AsyncIterator[Running]:
     source = office / "iso.toml"
-    async with open_hub(replace(load_config(source), **settings), source) as hub:
+    async with open_gateway(replace(load_config(source), **settings), source) as hub:
         yield Running(hub, office)
 
 

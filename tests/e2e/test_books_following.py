@@ -17,19 +17,19 @@ from sqlalchemy import Connection, func, select, update
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.cursor import place_at
 from tallystick.services.books.database import Database, SqliteDatabase
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.queries import members
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about
+from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.books.sync.node_client import Lines
-from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeWatching
+from tallystick.services.books.sync.node_client import NodeConnections
+from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeMonitor
 from tallystick.services.books.sync.progress import progress
-from tallystick.services.books.sync.reconciliation import Comparing
+from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.books.tables import GENERATIONS, tables_of
 from tallystick.services.books.view_models import MemberState
 from tallystick.services.books.visibility import Viewer
@@ -105,7 +105,7 @@ async def test_a_follower_that_is_killed_again_and_again_loses_nothing(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
     database, draw = SqliteDatabase(tmp_path / "books.sqlite"), random.Random(7)
-    await database.write(begin_books, network.file.genesis)
+    await database.write(initialize_books, network.file.genesis)
     await asyncio.to_thread(network.fund, network.account("bank-a"), "1000.00")
     stop = asyncio.Event()
     paying = asyncio.create_task(pay(network, stop))
@@ -119,7 +119,7 @@ async def test_a_follower_that_is_killed_again_and_again_loses_nothing(
         await reach(database, last)
 
     def check(connection: Connection) -> int:
-        tables, receipts = tables_of(1), Receipts(connection)
+        tables, receipts = tables_of(1), ReceiptBuilder(connection)
         verifier = Verifier(network.file.genesis)
         heights = list(connection.scalars(select(tables.blocks.c.height).order_by("height")))
         assert heights == list(range(len(heights)))
@@ -141,7 +141,7 @@ async def test_balances_are_compared_with_what_nodes_prove(
     account = network.account("bank-a")
     await asyncio.to_thread(network.fund, account, "12.50")
     config = config_of(network.folder)
-    lines = Lines(config, network.file)
+    lines = NodeConnections(config, network.file)
     proven = await lines.account(account)
     assert proven.minor == {"USD": 1250}
     assert (await lines.record(account)).block.header.height >= proven.height
@@ -151,18 +151,18 @@ async def test_balances_are_compared_with_what_nodes_prove(
     async with asyncio.timeout(60):
         while not (tmp_path / "books.sqlite").exists():
             await asyncio.sleep(0.01)
-    await database.write(begin_books, network.file.genesis)
+    await database.write(initialize_books, network.file.genesis)
     await reach(database, proven.height)
-    await Comparing(books, lines).round()
-    assert await database.read(alarms_about, AlarmKind.BALANCE) == {}
+    await BalanceReconciler(books, lines).round()
+    assert await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
     found = await database.read(progress)
     assert found is not None
     assert (found.agreed_height or 0) >= proven.height
     await database.write(
         lambda connection: connection.execute(update(tables_of(1).entries).values(balance_minor=7))
     )
-    await Comparing(books, lines).round()
-    assert account.hex() in await database.read(alarms_about, AlarmKind.BALANCE)
+    await BalanceReconciler(books, lines).round()
+    assert account.hex() in await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE)
     stop.set()
     await following
     await lines.close()
@@ -173,10 +173,10 @@ async def test_a_member_that_is_away_is_named_and_no_other(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
     database = SqliteDatabase(tmp_path / "books.sqlite")
-    await database.write(begin_books, network.file.genesis)
+    await database.write(initialize_books, network.file.genesis)
     books, bank = Books(database, network.file.genesis), Viewer("a bank", participant=1)
     statuses = HttpStatuses(config_of(network.folder), network.file)
-    watching = NodeWatching(database, statuses)
+    watching = NodeMonitor(database, statuses)
     await watching.round()
     assert [each.is_up for each in await books.ask(members, bank)] == [True] * 4
     away = network.running[-1]
@@ -195,7 +195,7 @@ async def test_what_an_operator_must_change_is_said_at_the_start(
     config, stop = config_of(network.folder), asyncio.Event()
     (tmp_path / "empty").write_text("\n")
     other = SqliteDatabase(tmp_path / "other.sqlite")
-    await other.write(begin_books, town_genesis())
+    await other.write(initialize_books, town_genesis())
     for wrong, sentence in (
         (replace(config, token=tmp_path / "empty"), "does not contain a token"),
         (replace(config, token=tmp_path / "none"), "cannot read the token"),

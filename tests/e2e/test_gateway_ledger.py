@@ -18,9 +18,9 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso import duplicate_check
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.interbank.commands import open_desk
+from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.payment_processor import Paying
+from tallystick.services.iso.payment_processor import PaymentProcessor
 from tallystick.services.iso.returns import Returns
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
@@ -319,7 +319,7 @@ async def test_a_replaced_key_is_reported_and_the_new_one_pays(net, tmp_path, ue
 
     async with running(office) as hub, net.wallet("bank-c") as bank:
         with monkeypatch.context() as patch:
-            patch.setattr(Paying, "_submit", not_sent)
+            patch.setattr(PaymentProcessor, "_submit", not_sent)
             assert await hub.answers(message(uetr).replace("BANKDEFF", "BANKITMM")) == ["PDNG"]
         assert await bank.replace_keys([key.key])
         await hub.hub.monitor.check()
@@ -377,10 +377,10 @@ async def test_a_second_gateway_does_not_start_on_the_same_store(net, office, tm
 
 async def test_a_card_can_be_trusted_before_the_store_exists(net, office):
     other = load_config(net.folder / "hubs" / "bank-b" / "iso.toml")
-    async with open_desk(other) as desk:
+    async with open_gateway_admin(other) as desk:
         await desk.make_card("https://127.0.0.1:7691", new_keys=False, add_to=None)
     for file in office.glob("*.sqlite*"):
         file.unlink()
-    async with open_desk(load_config(office / "iso.toml")) as desk:
+    async with open_gateway_admin(load_config(office / "iso.toml")) as desk:
         card, name = await desk.know(other.card)
         assert await desk.known() == [(card, "bank-b")] == [(card, name)]

@@ -19,10 +19,10 @@ from localnet.gateway import LocalHub
 from localnet.network import LocalNetwork
 from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.services.iso import store
-from tallystick.services.iso.duplicate_check import PaidBefore, unknown
+from tallystick.services.iso.duplicate_check import DuplicateCheck, unknown
 from tallystick.services.iso.message_ids import legacy_key_of, payment_id
 from tallystick.services.iso.payment_status import OPEN, Verdict, refused
-from tallystick.services.iso.routing import Destinations
+from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
@@ -110,7 +110,7 @@ def route_with(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
     async def routes(_, messages):
         return [verdict] * len(messages)
 
-    patch.setattr(Destinations, "routes", routes)
+    patch.setattr(DirectoryRouter, "routes", routes)
 
 
 async def paid(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
@@ -282,7 +282,7 @@ async def test_a_reused_msgid_that_is_accepted_while_the_nodes_are_down_pays_not
     restore(empty)
     async with running(office) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(PaidBefore, "among", unreachable)
+            patch.setattr(DuplicateCheck, "among", unreachable)
             assert await hub.answers(customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
         assert await hub.work() == ["RJCT AM05"] * 2
     assert await received(net) == balance + 1_00

@@ -13,7 +13,7 @@ from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.cli import protocol_upgrade
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.core.upgrade_readiness import BRINGS
+from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
 
 def run(network: RunningNetwork, *words: str, exits: int = 0) -> str:
@@ -81,7 +81,9 @@ def test_raise_latest_with_approvals_prepares_only_the_next_upgrade(tmp_path: Pa
 def test_raise_latest_stops_at_the_first_level_that_validators_are_not_ready_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(BRINGS, NEWEST + 1, ("a level that only the command's release knows",))
+    monkeypatch.setitem(
+        LEVEL_FEATURES, NEWEST + 1, ("a level that only the command's release knows",)
+    )
     with running_network(tmp_path / "network") as network:
         monkeypatch.chdir(network.folder)
         words = ["raise", "--latest", "--as", "central-bank", "--json"]

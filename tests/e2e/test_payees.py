@@ -119,7 +119,7 @@ def test_at_a_terminal_the_clerk_is_shown_the_payees_and_asked(
     shop = net.account("bank-b").hex()
     assert run("payees", "add", "Ole Berg", shop, "--as", "bank-a").exit_code == 0
     Path("ole.csv").write_text("id,creditor,amount,asset\nole-1,Ole Berg,4.00,USD\n")
-    monkeypatch.setattr(payee_lookup, "is_somebody_there", lambda: True)
+    monkeypatch.setattr(payee_lookup, "is_interactive", lambda: True)
     paying = ("pay", "--file", "ole.csv", "--as", "bank-a")
     no = run(*paying, said="n\n")
     assert (no.exit_code, f"Ole Berg: Ole Berg, {shop} at bank-b" in no.stderr) == (2, True)

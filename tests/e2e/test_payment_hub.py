@@ -127,13 +127,13 @@ async def test_nothing_is_rejected_or_signed_while_nobody_can_tell_what_was_paid
     async def pruned(*_):
         return NoOutcome(Word.LEDGER)
 
-    texts = [message(str(uuid.uuid4())) for _ in range(2 * duplicate_check.TOGETHER)]
+    texts = [message(str(uuid.uuid4())) for _ in range(2 * duplicate_check.CONCURRENT_LOOKUPS_MAX)]
     async with running(office) as hub:
         monkeypatch.setattr(duplicate_check, "perhaps_used", all_of)
         monkeypatch.setattr(UsedIds, "outcome_ever", silent)
         texts[0] = texts[0].replace("BANKFRPP", "NEWBFRPP")
         assert await hub.answers(*texts) == ["PDNG"] * len(texts)
-        assert len(asked) == duplicate_check.TOGETHER, "one silence counts for all"
+        assert len(asked) == duplicate_check.CONCURRENT_LOOKUPS_MAX, "one silence counts for all"
         monkeypatch.setattr(UsedIds, "outcome_ever", pruned)
         change(office, "UPDATE blocks_1 SET time_ms = 0")  # the bank's index is far behind
         assert await hub.work() == []

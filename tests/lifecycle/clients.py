@@ -19,7 +19,7 @@ import tallystick.web3
 from servers.kafka import start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.relay.cloud_events import common_headers, message_of
 from tallystick.services.relay.event_reader import EventFilter, events_after
 from tallystick.testing import free_base_port
@@ -111,11 +111,11 @@ def webhook_events(scene: Scene, bank: str) -> list[Document]:
 
     def is_delivered() -> bool:
         (webhook,) = json.loads(scene.get(scene.indexer, "/v1/webhooks", bank))["webhooks"]
-        return place_from(webhook["told_up_to"]).height > scene.height and not webhook["waiting"]
+        return parse_place(webhook["told_up_to"]).height > scene.height and not webhook["waiting"]
 
     until(is_delivered)
     events = [event for key, event in list(receiver.events.items()) if key.startswith(path)]
-    return sorted(events, key=lambda event: place_from(event["place"]))
+    return sorted(events, key=lambda event: parse_place(event["place"]))
 
 
 def kafka_events(scene: Scene) -> list[Document]:

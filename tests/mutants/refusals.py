@@ -6,7 +6,7 @@ import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import Denied, NotTaken, WalletError
-from tallystick.wallet.submission.retry import Tracker
+from tallystick.wallet.submission.retry import SubmissionTracker
 from tests.mutants.interim import paying
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.wallet import test_client
@@ -23,15 +23,15 @@ def a_refusal_as_late_ends_the_search(patch: pytest.MonkeyPatch) -> None:
     """Report a payment as not accepted after a "past deadline" refusal. The application pays again,
     and the Byzantine validator submits the first payment.
     """
-    honest = Tracker.refused
+    honest = SubmissionTracker.refused
 
-    def believing(self: Tracker, node: str, why: NotTaken | Denied) -> WalletError | None:
+    def believing(self: SubmissionTracker, node: str, why: NotTaken | Denied) -> WalletError | None:
         if why.reason is not RejectReason.PAST_DEADLINE:
             return honest(self, node, why)
         self._refusals[node] = why
         return why if self._agree(lambda _: True) else None
 
-    patch.setattr(Tracker, "refused", believing)
+    patch.setattr(SubmissionTracker, "refused", believing)
 
 
 REFUSALS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}

@@ -18,7 +18,7 @@ from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.database import open_database
 from tallystick.services.books.ethereum import server as web3
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.web import TokenSignIn, add_pages
 from tallystick.services.fraud import http as fraud
@@ -132,7 +132,7 @@ def _beside_books(folder: Path, stack: ExitStack) -> dict[str, Server]:
         host, port = runner.addresses[0]
         return Server(app, lambda: HTTPConnection(host, port), stage.token, *parties)
 
-    answering = Answering(stage.books, stage.parts.watch, "0")
+    answering = RpcHandler(stage.books, stage.parts.watch, "0")
     newest = lambda: stage.books.ask(lambda look: look.as_of)  # noqa: E731
     return {
         "books": served(_books_with_pages(stage)),

@@ -60,7 +60,7 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BadBody, Wait
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.server import bounds
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.ratelimit.quotas import Quotas
 from tests.security.edge import Edge
@@ -479,7 +479,7 @@ class Stage:
         registry = CollectorRegistry()
         registry.register(NodeGauges(self.node.status, self.clock.now_ms))
         audience = str(NETWORK.chain)
-        self.credentials = Credentials(
+        self.credentials = CredentialStore(
             self.jwks, self.principals, audience, self.clock.now_ms, registry, self._issuers
         )
         return ApiParts(

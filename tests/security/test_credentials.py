@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import load_pem_x509_certificate
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tests.issuing import FakeIssuer
 from tests.security.stage import NETWORK, Issuer, Stage, principal_entry
 
@@ -92,7 +92,7 @@ def test_a_node_does_not_start_with_a_file_that_cannot_be_used(stage: Stage) -> 
     ):
         registry = type(stage.parts.registry)()
         with pytest.raises(OperationalError, match=word):
-            Credentials(jwks, principals, str(NETWORK.chain), stage.clock.now_ms, registry)
+            CredentialStore(jwks, principals, str(NETWORK.chain), stage.clock.now_ms, registry)
 
 
 def test_a_byte_order_mark_does_no_harm(stage: Stage) -> None:

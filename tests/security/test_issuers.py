@@ -15,7 +15,7 @@ from joserfc.jws import JWSRegistry
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.auth.jwks import load_jwks
-from tallystick.server.auth.tokens import Tokens, verified_payload
+from tallystick.server.auth.tokens import TokenVerifier, verified_payload
 from tests.security.stage import EXPIRES_S, NOW_MS
 
 EC, OKP, RSA = (
@@ -62,7 +62,9 @@ def token(algorithm: str, more: dict[str, object] | None = None, **claims: objec
 def subject(bearer: str, *entries: object) -> str:
     """Whom the node believes to speak."""
     return (
-        Tokens(load_jwks(jwks(*(entries or ENTRIES))), "7", lambda: NOW_MS).principal(bearer).name
+        TokenVerifier(load_jwks(jwks(*(entries or ENTRIES))), "7", lambda: NOW_MS)
+        .principal(bearer)
+        .name
     )
 
 

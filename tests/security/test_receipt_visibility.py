@@ -9,7 +9,7 @@ from msgspec import structs
 
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
-from tallystick.services.books.api.events import Followed, told
+from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.visibility import Viewer
@@ -86,8 +86,8 @@ def test_a_receipt_is_whole_redacted_or_withheld(scene: Scene, who: str) -> None
 
 @pytest.mark.parametrize("who", EXPECTED)
 def test_a_stream_shows_the_same_receipts(scene: Scene, who: str) -> None:
-    about = Followed(scene.viewer(who), None, receipts=True)
-    text = scene.stage.run(scene.stage.books.ask(told, about, Place(0, 0))).text
+    about = StreamSubscription(scene.viewer(who), None, receipts=True)
+    text = scene.stage.run(scene.stage.books.ask(encode_event_page, about, Place(0, 0))).text
     events = [json.loads(line[6:]) for line in text.splitlines() if line.startswith(b"data: ")]
     found = {
         event["place"]: _content(scene, event["receipt"]) if "receipt" in event else WITHHELD

@@ -3,7 +3,7 @@
 import pytest
 import typer
 
-from tallystick.wallet.cli.output import fail, harmless, show_pairs, show_table
+from tallystick.wallet.cli.output import escape_controls, fail, show_pairs, show_table
 from tallystick.wallet.errors import Untrusted
 
 STEERING = "\x1b]0;owned\x07\x1b[2J\r\n\u202eready"
@@ -28,4 +28,4 @@ def test_what_steers_a_terminal_is_written_out(capsys: pytest.CaptureFixture[str
 
 @pytest.mark.parametrize("words", ["4.00 USD", "ä € 漢", ""])
 def test_what_shows_stays_as_it_is(words: str) -> None:
-    assert harmless(words) == words
+    assert escape_controls(words) == words

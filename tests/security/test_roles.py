@@ -216,10 +216,10 @@ def test_a_client_that_speaks_an_older_tls_is_refused(member: Stage) -> None:
 def test_metrics_open_on_loopback_only_when_the_configuration_says_so(tmp_path: Path) -> None:
     from dataclasses import replace
 
-    from tallystick.server.http.access_control import Gate
+    from tallystick.server.http.access_control import AccessControl
 
     stage = Stage(tmp_path)
-    parts = replace(stage.parts, gate=Gate(None, {}, metrics_open_on_loopback=True))
+    parts = replace(stage.parts, gate=AccessControl(None, {}, metrics_open_on_loopback=True))
     stage.server = ApiServer(make_app(parts, ROUTES), stage.context)
     with stage:
         reply = stage.edge.call("GET", "/metrics")

@@ -379,7 +379,7 @@ def _page_request(server: Server, route: str, token: str) -> Request:
     pages, cookie = server.app[SHARED], f"{FORM}={BROWSER}"
     with suppress(Refused):
         cookie += f"; {SESSION}={pages.sessions.sealed(pages.sign_in.identify(token))}"
-    fields = FORM_FIELDS | {"mark": pages.sessions.form_mark(BROWSER), "token": token}
+    fields = FORM_FIELDS | {"mark": pages.sessions.csrf_token(BROWSER), "token": token}
     headers = {"Cookie": cookie, "Content-Type": "application/x-www-form-urlencoded"}
     return method, _filled(path, server), urlencode(fields) if method == "POST" else None, headers
 

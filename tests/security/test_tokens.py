@@ -14,7 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.jwks import load_jwks
-from tallystick.server.auth.tokens import Scope, Tokens
+from tallystick.server.auth.tokens import Scope, TokenVerifier
 from tests.security.stage import EXPIRES_S, NETWORK, NOW_MS, Clock, Issuer, Stage
 
 ISSUER = Issuer()
@@ -174,8 +174,8 @@ def _swap_claims(token: str, changed: dict[str, object]) -> str:
     return f"{header}.{part(changed)}.{signature}"
 
 
-def tokens(cache_max: int = 4, clock: Clock | None = None) -> Tokens:
-    return Tokens(load_jwks(ISSUER.jwks()), AUDIENCE, (clock or Clock()).now_ms, cache_max)
+def tokens(cache_max: int = 4, clock: Clock | None = None) -> TokenVerifier:
+    return TokenVerifier(load_jwks(ISSUER.jwks()), AUDIENCE, (clock or Clock()).now_ms, cache_max)
 
 
 @pytest.mark.parametrize("name", sorted(BAD))

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.outcome_summary import became
+from tallystick.node.api.outcome_summary import summarize_outcome
 from tests.security.stage import OTHER, OWN, Stage, transfer_of
 
 NO_MONEY = RejectReason.INSUFFICIENT_FUNDS
@@ -43,7 +43,10 @@ def test_both_routes_say_what_became_of_a_payment(
 
 def test_a_reason_of_a_later_release_is_told_as_its_number(stage: Stage) -> None:
     outcome = replace(stage.node.ledger.receipt(1, 0).outcome, status=Status.REJECTED, reason=250)
-    assert (became(outcome).status, became(outcome).reason) == ("rejected", "250")
+    assert (summarize_outcome(outcome).status, summarize_outcome(outcome).reason) == (
+        "rejected",
+        "250",
+    )
 
 
 def test_what_is_not_ordered_yet_has_no_status(stage: Stage) -> None:

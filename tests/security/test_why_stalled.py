@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.consensus.stall_status import Phase, Waiting
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.api.diagnostics import explained
+from tallystick.node.api.diagnostics import stall_report
 from tallystick.node.api.status_handlers import missing_for_ready
 from tests.security.stage import NOW_MS, Stage
 
@@ -69,10 +69,10 @@ def test_a_halt_is_told_with_its_sentence_even_while_the_engine_waits_for_somebo
 def test_a_bad_disk_is_named_though_the_node_goes_on(stage: Stage) -> None:
     slow = "this node's disk is slow: a write takes 1.2 s"
     parts = replace(stage.parts, machine=lambda: (slow, "the disk of data is full"))
-    told = explained(parts)
+    told = stall_report(parts)
     assert (told.stalled, told.alarm) == (False, f"{slow}; the disk of data is full")
     assert missing_for_ready(parts) == (slow, "the disk of data is full")
-    assert explained(stage.parts).alarm is None
+    assert stall_report(stage.parts).alarm is None
 
 
 def test_this_node_itself_may_be_the_awaited_one(stage: Stage) -> None:

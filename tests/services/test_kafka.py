@@ -22,10 +22,10 @@ from localnet.network import wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.cursor import Place, place_from
+from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.relay.event_reader import EventFilter, events_after
 from tallystick.testing import free_base_port
@@ -64,7 +64,7 @@ class GrowingBooks:
 
         async def fill() -> None:
             database, writer = open_database(self.url), BlockWriter()
-            await database.write(begin_books, self.town.genesis)
+            await database.write(initialize_books, self.town.genesis)
             for block in self.town.blocks:
                 await database.write(writer.write, [block])
                 await asyncio.sleep(pause_s)
@@ -144,7 +144,7 @@ def test_whoever_is_killed_under_load_every_entry_is_in_the_topic_once_and_in_or
     places: dict[str, list[Place]] = {}
     for each in events:
         entry = each.get_data()
-        places.setdefault(entry["account"], []).append(place_from(entry["place"]))
+        places.setdefault(entry["account"], []).append(parse_place(entry["place"]))
     assert all(one <= other for own in places.values() for one, other in pairwise(own))
 
 

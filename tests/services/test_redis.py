@@ -19,13 +19,13 @@ from servers.server_folder import ServerDirectory
 from tallystick.network.wire.errors import Refused
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import RedisAddress, redis_address
-from tallystick.server.ratelimit.redis_quotas import LEASE_S, Leases, RedisCounter
-from tallystick.services.books.cache.factory import seal_of
-from tallystick.services.books.cache.local_cache import Memory
-from tallystick.services.books.cache.metrics import CacheMeters
-from tallystick.services.books.cache.redis_cache import SharedEntries
+from tallystick.server.ratelimit.redis_quotas import LEASE_S, QuotaLeases, RedisCounter
+from tallystick.services.books.cache.factory import cache_cipher_for
+from tallystick.services.books.cache.local_cache import QueryCache
+from tallystick.services.books.cache.metrics import CacheMetrics
+from tallystick.services.books.cache.redis_cache import RedisCache
 from tallystick.services.books.database import open_database
-from tallystick.services.books.queries import Wanted, balances, history
+from tallystick.services.books.queries import PaymentQuery, balances, history
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.visibility import Viewer
 from tallystick.testing import free_base_port
@@ -62,9 +62,9 @@ class Reader:
 
     def __init__(self, books: Books, url: str, secret: bytes = SECRET) -> None:
         self._registry = CollectorRegistry()
-        meters, seal = CacheMeters(self._registry), seal_of(secret, books.genesis)
-        shared = SharedEntries(redis_address(url, Path("/")), seal, meters)
-        self.books = Books(books.database, books.genesis, Memory(meters, shared))
+        meters, seal = CacheMetrics(self._registry), cache_cipher_for(secret, books.genesis)
+        shared = RedisCache(redis_address(url, Path("/")), seal, meters)
+        self.books = Books(books.database, books.genesis, QueryCache(meters, shared))
 
     def count(self, name: str, **labels: str) -> float:
         return self._registry.get_sample_value(f"tallystick_books_cache_{name}_total", labels) or 0
@@ -75,7 +75,7 @@ class Reader:
         return [
             await self.books.ask(work, ALL, holder.account, *more)
             for holder in (alice, bob)
-            for work, more in ((history, (Wanted(),)), (balances, ()))
+            for work, more in ((history, (PaymentQuery(),)), (balances, ()))
         ]
 
 
@@ -107,12 +107,12 @@ async def test_what_redis_holds_adds_up_to_what_the_ledger_issued(
 ) -> None:
     await filled(server, books)
     address = redis_address(server.url, Path("/"))
-    held = balances_in(address, seal_of(SECRET, books.genesis))
+    held = balances_in(address, cache_cipher_for(SECRET, books.genesis))
     assert len(held) == 2
     sums = [(each.asset.code, each.balance_minor) for _, found in held.values() for each in found]
     assert {code for code, _ in sums} == {"USD"}
     assert sum(balance for _, balance in sums) == 150_00
-    assert not balances_in(address, seal_of(b"the key of somebody else", books.genesis))
+    assert not balances_in(address, cache_cipher_for(b"the key of somebody else", books.genesis))
 
 
 async def test_entries_that_were_changed_moved_or_sealed_by_others_are_misses(
@@ -176,7 +176,7 @@ def test_two_gateways_admit_one_quota_together(server: Server) -> None:
     for attempt in range(20):
         key = f"alder-{attempt}"
         gateways = [
-            Quotas(50, 1, 1, lambda: frozen, leases=Leases(each, lambda: frozen))
+            Quotas(50, 1, 1, lambda: frozen, leases=QuotaLeases(each, lambda: frozen))
             for each in counters
         ]
         wait_until(
@@ -201,7 +201,7 @@ def test_in_no_second_two_gateways_admit_more_than_the_quota(server: Server) -> 
         lambda: all(each.take("ready", 9, 1, 1) is not None for each in counters), "no count"
     )
     first, second = (
-        Quotas(quota, 1, 1, time.monotonic, leases=Leases(each, time.monotonic))
+        Quotas(quota, 1, 1, time.monotonic, leases=QuotaLeases(each, time.monotonic))
         for each in counters
     )
     admitted: list[tuple[float, float]] = []

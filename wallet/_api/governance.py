@@ -29,9 +29,9 @@ from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
 from tallystick.wallet.core import account_record, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
-from tallystick.wallet.core.change_description import Names, Present, sentences_of
+from tallystick.wallet.core.change_description import GovernanceState, Names, describe_change
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, entries_of, read_entries
-from tallystick.wallet.core.change_plan import Reading, sender_of
+from tallystick.wallet.core.change_plan import ChangePlanner, sender_of
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
@@ -42,7 +42,7 @@ from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
-Wish = Path | str | Mapping[str, Any]
+ChangeSource = Path | str | Mapping[str, Any]
 """The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
 "tier": 2, "one_payment": "10000.00"}]}.
 """
@@ -71,7 +71,7 @@ class GovernanceMixin(SubmissionMixin):
 
     async def plan_change(
         self,
-        what: Wish,
+        what: ChangeSource,
         *,
         id: PaymentId | str | None = None,  # noqa: A002
         valid_for_s: int | None = None,
@@ -100,12 +100,12 @@ class GovernanceMixin(SubmissionMixin):
         genesis = self.network.genesis
         with refusing():
             entries = _entries(what)
-            wanted = Reading(genesis, self.terms, entries).accounts()
+            wanted = ChangePlanner(genesis, self.terms, entries).accounts()
         await self._check_level()
         await self.learn_assets()
         now = await self._present(wanted)
         with refusing():
-            parts = Reading(genesis, self.terms, entries).parts(now)
+            parts = ChangePlanner(genesis, self.terms, entries).parts(now)
             sender = sender_of(parts, genesis, now, self.own_account)
             planned = tx_builder.change(
                 self.terms,
@@ -115,12 +115,12 @@ class GovernanceMixin(SubmissionMixin):
                 now_ms=self._time_ms(),
                 valid_for_ms=milliseconds(valid_for_s),
             )
-        sentences = sentences_of(planned, self.terms, Names(genesis), now)
+        sentences = describe_change(planned, self.terms, Names(genesis), now)
         return PlannedChange(planned, tuple(sentences))
 
     async def change(
         self,
-        what: Wish | PlannedChange,
+        what: ChangeSource | PlannedChange,
         *,
         id: PaymentId | str | None = None,  # noqa: A002
         valid_for_s: int | None = None,
@@ -247,7 +247,7 @@ class GovernanceMixin(SubmissionMixin):
         if members[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
 
-    async def _present(self, accounts: set[AccountId]) -> Present:
+    async def _present(self, accounts: set[AccountId]) -> GovernanceState:
         rules = await self.record("rules")
         roles: dict[str, RoleRecord] = {}
         for name in ROLES:
@@ -266,7 +266,9 @@ class GovernanceMixin(SubmissionMixin):
             holders[account] = None if found.value is None else account_record.read(found.value)
             if tier is not None:
                 tiers[account] = tier
-        return Present(rules.block.header.height, limits_in(rules.value), roles, holders, tiers)
+        return GovernanceState(
+            rules.block.header.height, limits_in(rules.value), roles, holders, tiers
+        )
 
     async def _value(self, name: str, codec: Codec[T]) -> T | None:
         """Return the decoded value of a proven state record, or None if it does not exist."""
@@ -274,7 +276,7 @@ class GovernanceMixin(SubmissionMixin):
         return None if record.value is None else codec.decode(record.value)
 
 
-def _entries(what: Wish) -> tuple[Entry, ...]:
+def _entries(what: ChangeSource) -> tuple[Entry, ...]:
     if isinstance(what, Mapping):
         return entries_of(what)
     return read_entries(read_bounded(Path(what), FILE_BYTES_MAX + 1))

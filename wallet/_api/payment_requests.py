@@ -41,14 +41,14 @@ if TYPE_CHECKING:
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.core.outcomes import Outcome
     from tallystick.wallet.history.entries import Entry
-    from tallystick.wallet.payment_requests.request_payer import Settling
+    from tallystick.wallet.payment_requests.request_payer import PayingWallet
     from tallystick.wallet.payment_requests.status import RequestStatus
 
 Until = datetime | timedelta | None
 """An expiry time, or a duration from now. A naive `datetime` is in the local time zone."""
 
-REQUEST_LASTS: Final = timedelta(days=30)
-BADGE_LASTS: Final = timedelta(days=365)
+REQUEST_LIFETIME: Final = timedelta(days=30)
+BADGE_LIFETIME: Final = timedelta(days=365)
 
 
 class PaymentRequestsMixin(GovernanceMixin):
@@ -103,7 +103,7 @@ class PaymentRequestsMixin(GovernanceMixin):
             check_reference(reference)
             minor = 0 if amount is None else self.terms.minor(amount, asset)
             self.terms.known_asset(asset)
-            until_s = _seconds(until, REQUEST_LASTS, now_ms)
+            until_s = _seconds(until, REQUEST_LIFETIME, now_ms)
             worn = (
                 Badge.read(badge) if isinstance(badge, str) else badge or self._own_badge(until_s)
             )
@@ -247,7 +247,7 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         try:
             return await pay_request(
-                cast("Settling", self), request, amount, id, timeout_s, may_wait
+                cast("PayingWallet", self), request, amount, id, timeout_s, may_wait
             )
         except OutcomeUnknown as unknown:
             if not may_wait:
@@ -303,7 +303,7 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         known = self.expect(request) if request is not None else None
         return await refund(
-            cast("Settling", self), payment, amount, name, known, timeout_s, may_wait
+            cast("PayingWallet", self), payment, amount, name, known, timeout_s, may_wait
         )
 
     async def request_status(
@@ -343,7 +343,9 @@ class PaymentRequestsMixin(GovernanceMixin):
                 f"the request belongs to account {found.payee.hex()}; use a wallet of that account"
             )
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        return await request_status(cast("Settling", self), self.expect(found), receipts, timeout_s)
+        return await request_status(
+            cast("PayingWallet", self), self.expect(found), receipts, timeout_s
+        )
 
     def sign_badge(
         self,
@@ -376,7 +378,7 @@ class PaymentRequestsMixin(GovernanceMixin):
         with refusing():
             check_name(name)
             refuse_card_numbers([name], "a name")
-            until_s = before.until_s if before else _seconds(until, BADGE_LASTS, self.now_ms())
+            until_s = before.until_s if before else _seconds(until, BADGE_LIFETIME, self.now_ms())
             made = self._signed_badge(account_from(account), name, until_s)
             return made if before is None else joined(before, made)
 

@@ -1,8 +1,8 @@
 """`Wallet` methods that sign a transaction and submit it until its outcome is known.
 
 This module sequences the idempotency check, signing, the `keep` callback and submission, and
-selects the outcome that a repeated call returns. `Retrying` handles failover between nodes, and
-`Earlier` looks up earlier payments.
+selects the outcome that a repeated call returns. `RetryingSubmission` handles failover between nodes, and
+`IdempotencyCheck` looks up earlier payments.
 """
 
 import time
@@ -32,8 +32,8 @@ from tallystick.wallet.core.signed_transaction import Signed, seal
 from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.event_loop_thread import on_callers_thread
-from tallystick.wallet.submission.idempotency import Earlier
-from tallystick.wallet.submission.retry import Retrying, Wait
+from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.retry import RetryingSubmission, Wait
 from tallystick.wallet.submission.used_ids import UsedIds
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -47,7 +47,7 @@ class SubmissionMixin(QueriesMixin):
     digester: Digester
     signer: Signer | None
     used_ids: UsedIds
-    _earlier: Earlier
+    _earlier: IdempotencyCheck
 
     def sign(self, transaction: Transaction) -> Signed:
         """Sign a transaction with the wallet's key. To collect several signatures, use
@@ -243,7 +243,7 @@ class SubmissionMixin(QueriesMixin):
                 f"wait must be one of {', '.join(get_args(Wait))}, not {wait!r}; nothing was sent"
             )
             raise NotSent(RejectReason.BAD_REQUEST, detail)
-        retrying = Retrying(
+        retrying = RetryingSubmission(
             self.endpoints,
             self.checker,
             signed,

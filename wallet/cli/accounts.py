@@ -11,13 +11,13 @@ from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Amount, Holder, Json
 from tallystick.wallet.cli.output import (
     moment,
+    reporting_errors,
     show_json,
     show_pairs,
     show_table,
-    telling,
 )
 from tallystick.wallet.cli.submission import Sending
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(no_args_is_help=True, help="Open, inspect and manage ledger accounts.")
 
-Which = Annotated[
+AccountArgument = Annotated[
     str,
     typer.Argument(
         metavar="[ACCOUNT]", help="Account id (40 hex digits). Defaults to your own account."
@@ -114,7 +114,7 @@ def replace_keys(
 @app.command()
 @grouped
 def show(
-    which: Which = "",
+    which: AccountArgument = "",
     *,
     holder: Holder,
     confirmed: Confirmed = False,
@@ -125,7 +125,7 @@ def show(
     The data is verified against the genesis file.
     """
     who = replace(holder, account=which or holder.account)
-    with telling(json):
+    with reporting_errors(json):
         balance, terms = _read(who, confirmed)
         document = _document(balance, terms)
         if json:
@@ -148,7 +148,7 @@ def show(
 @app.command()
 @grouped
 def balance(
-    which: Which = "",
+    which: AccountArgument = "",
     *,
     holder: Holder,
     confirmed: Confirmed = False,
@@ -156,7 +156,7 @@ def balance(
 ) -> None:
     """Show an account's balances, verified against the genesis file."""
     who = replace(holder, account=which or holder.account)
-    with telling(json):
+    with reporting_errors(json):
         found, terms = _read(who, confirmed)
         document = _document(found, terms)
         if json:
@@ -182,7 +182,7 @@ def issue(
     sender.send(call)
 
 
-def _read(who: Who, confirmed: bool) -> "tuple[Balance, Terms]":
+def _read(who: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
     async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
         return await wallet.balance(confirmed=confirmed), wallet.terms
 

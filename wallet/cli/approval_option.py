@@ -29,7 +29,7 @@ def request_valid_for_ms(max_validity_ms: int) -> int:
     return max_validity_ms - min(MARGIN_MS, max_validity_ms // 2)
 
 
-class Wanted(Exception):
+class ApprovalRequired(Exception):
     """Raised in place of signing when `--approvals` is given. Carries the unsigned transaction and
     the path of the approval file.
     """
@@ -40,8 +40,8 @@ class Wanted(Exception):
         self.file = file
 
 
-class Nobody:
-    """A signer that has no key and raises `Wanted` when asked to sign."""
+class DeferredSigner:
+    """A signer that has no key and raises `ApprovalRequired` when asked to sign."""
 
     key = b""
 
@@ -49,10 +49,10 @@ class Nobody:
         self.file = file
 
     def sign(self, _: bytes, transaction: Transaction) -> NoReturn:
-        raise Wanted(transaction, self.file)
+        raise ApprovalRequired(transaction, self.file)
 
 
-async def ask(wallet: "Wallet", wanted: Wanted, json: bool) -> None:
+async def write_approval_request(wallet: "Wallet", wanted: ApprovalRequired, json: bool) -> None:
     """Write the approval file and print a summary.
 
     The eligible keys and the threshold come from the verified state record of the sending account.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.cli.governance import words_of
+from tallystick.wallet.cli.governance import describe_transaction_change
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import (
     HERE,
@@ -25,9 +25,15 @@ from tallystick.wallet.cli.options import (
     Timeout,
 )
 from tallystick.wallet.cli.outcome_output import payment_document
-from tallystick.wallet.cli.output import harmless, moment, show_json, show_pairs, telling
+from tallystick.wallet.cli.output import (
+    escape_controls,
+    moment,
+    reporting_errors,
+    show_json,
+    show_pairs,
+)
 from tallystick.wallet.cli.submission import send
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -47,8 +53,8 @@ File = Annotated[
 @app.command()
 def show(file: File, network: Network = HERE, json: Json = False) -> None:
     """Show the transaction, its signers so far, and how many signatures are missing."""
-    with telling(json):
-        wallet = Who(network).wallet(key=False)
+    with reporting_errors(json):
+        wallet = WalletOptions(network).wallet(key=False)
         _show(_read(file, wallet), wallet, json)
 
 
@@ -64,8 +70,8 @@ def sign(
     """Show the transaction and add your signature to the file. Works offline."""
     from tallystick.wallet.core import approvals
 
-    who = Who(network, name, keystore, password_file)
-    with telling(json):
+    who = WalletOptions(network, name, keystore, password_file)
+    with reporting_errors(json):
         wallet = who.wallet(key=False)
         approval = _read(file, wallet)
         if not json:
@@ -117,14 +123,14 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         "signed_by": signers,
         "missing": approval.missing,
     }
-    words = list(words_of(approval.transaction, terms, genesis))
+    words = list(describe_transaction_change(approval.transaction, terms, genesis))
     if json:
         show_json({"transaction": fields} | ({"sentences": words} if words else {}) | said)
         return
     if words:
         for listed in ("limits", "tiers", "assets", "roles"):
             del fields[listed]
-        typer.echo("\n".join(map(harmless, words)) + "\n")
+        typer.echo("\n".join(map(escape_controls, words)) + "\n")
     if "decides" in fields:
         del fields["verdict"]  # the numeric form of "decides"
     for repeated in ("payer", "payee"):  # duplicates of "account" and "creditor"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
-from tallystick.wallet.cli.output import fail, show_json, show_pairs, telling
+from tallystick.wallet.cli.output import fail, reporting_errors, show_json, show_pairs
 from tallystick.wallet.cli.verification_output import check_documents, show_checks
 from tallystick.wallet.cli.wallet_factory import genesis_at
 
@@ -60,7 +60,7 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with telling(json):
+    with reporting_errors(json):
         trusted = genesis_at(genesis)
         content = read_proof(file)
         try:
@@ -124,7 +124,7 @@ def audit(
     from tallystick.wallet.cli.tile_source import fetch_from
     from tallystick.wallet.errors import Untrusted
 
-    with telling(json):
+    with reporting_errors(json):
         trusted, fetch = genesis_at(genesis), fetch_from(tiles)
         try:
             document = document_from_bytes(fetch("checkpoint.json"))

@@ -7,7 +7,7 @@ from typing import Any
 
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome
 from tallystick.wallet.core.signed_transaction import Signed, seal
@@ -15,7 +15,7 @@ from tallystick.wallet.errors import WalletError
 
 
 class CommandWallet(Wallet):
-    """A wallet that records each transaction in `HANDOVER` before sending it."""
+    """A wallet that records each transaction in `SENT_RECORD` before sending it."""
 
     async def send(self, signed: Signed | Transaction, **how: Any) -> Outcome:
         """Send like `Wallet.send`, but return the original outcome instead of ID_TAKEN when a
@@ -29,7 +29,7 @@ class CommandWallet(Wallet):
         """Record the transaction, then send it. Every individually sent transaction goes through
         this method.
         """
-        HANDOVER.references.append(signed.reference)
+        SENT_RECORD.references.append(signed.reference)
         return await super()._pursue(signed, *how, **named)
 
     async def submit_many(
@@ -39,5 +39,5 @@ class CommandWallet(Wallet):
         sealed = [
             each if isinstance(each, Signed) else seal(each, self.digester) for each in transactions
         ]
-        HANDOVER.references += [each.reference for each in sealed]
+        SENT_RECORD.references += [each.reference for each in sealed]
         return await super().submit_many(sealed, **how)

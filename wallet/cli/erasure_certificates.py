@@ -10,7 +10,7 @@ import typer
 
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Json, Payer, Timeout
-from tallystick.wallet.cli.output import telling
+from tallystick.wallet.cli.output import reporting_errors
 from tallystick.wallet.cli.submission import send
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def certify(
     replaces the keys of the bank's account with the same keys, and uses the hash as the
     transaction's id and payload_root.
     """
-    with telling(json):
+    with reporting_errors(json):
         digest = sha256(certificate.read_bytes()).digest()
 
     async def call(wallet: "Wallet") -> "Outcome":

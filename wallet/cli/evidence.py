@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
-from tallystick.wallet.cli.output import fail, harmless, show_json, telling
+from tallystick.wallet.cli.output import escape_controls, fail, reporting_errors, show_json
 from tallystick.wallet.cli.wallet_factory import genesis_at
 
 app = typer.Typer(
@@ -44,7 +44,7 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with telling(json):
+    with reporting_errors(json):
         document = genesis_at(genesis)
         content = read_proof(file)
         why = ""
@@ -77,4 +77,6 @@ def verify(
                 }
             )
         else:
-            typer.secho(f"CONVICTED: {harmless(name)}: {evidence.sentence}", fg="red", bold=True)
+            typer.secho(
+                f"CONVICTED: {escape_controls(name)}: {evidence.sentence}", fg="red", bold=True
+            )

@@ -14,7 +14,7 @@ import typer
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.option_groups import grouped
-from tallystick.wallet.cli.output import harmless, show_json
+from tallystick.wallet.cli.output import escape_controls, show_json
 from tallystick.wallet.cli.submission import Sending
 from tallystick.wallet.errors import BadFile, Denied
 
@@ -59,7 +59,7 @@ def change(
             show_json({"dry_run": True, "account": account, "sentences": planned.sentences})
             raise typer.Exit
         for sentence in planned.sentences:
-            typer.echo(harmless(sentence), err=sender.json)
+            typer.echo(escape_controls(sentence), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
             raise typer.Exit
@@ -114,12 +114,14 @@ def _ask() -> None:
         raise typer.Exit(1)
 
 
-def words_of(transaction: "Transaction", terms: "Terms", genesis: "Genesis") -> Iterator[str]:
+def describe_transaction_change(
+    transaction: "Transaction", terms: "Terms", genesis: "Genesis"
+) -> Iterator[str]:
     """Yield sentences that describe a `Change` transaction. Yield nothing for other transaction
     types.
     """
     from tallystick.network.wire.transactions import Change
-    from tallystick.wallet.core.change_description import Names, sentences_of
+    from tallystick.wallet.core.change_description import Names, describe_change
 
     if isinstance(transaction, Change):
-        yield from sentences_of(transaction, terms, Names(genesis))
+        yield from describe_change(transaction, terms, Names(genesis))

@@ -8,7 +8,13 @@ import typer
 
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Json, Reader
-from tallystick.wallet.cli.output import harmless, moment, show_json, show_table, telling
+from tallystick.wallet.cli.output import (
+    escape_controls,
+    moment,
+    reporting_errors,
+    show_json,
+    show_table,
+)
 from tallystick.wallet.core.change_description import FRAUD_SCORE, SPAN, score_rule
 
 if TYPE_CHECKING:
@@ -41,7 +47,7 @@ def changes(
         filters = {"asset": asset, "account": account}
         return await wallet.books.changes({k: v for k, v in filters.items() if v}, limit)
 
-    with telling(json):
+    with reporting_errors(json):
         found = reader.run(call, key=False)
         if json:
             import msgspec
@@ -56,7 +62,7 @@ def changes(
 
 def _rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
     """Return one table row for each item in a change."""
-    who = f"{harmless(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
+    who = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
     named = f"{change.account.account} {change.id}"
     return [
         (moment(change.time_ms)[:16], _what(each), _value(each, each.before), _value(each, each.after), each.from_height, who, named)
@@ -68,12 +74,12 @@ def _what(each: "DecisionAnswer") -> str:
     match each.kind:
         case "limit":
             rule = int((each.rule or "R0")[1:])
-            return f"{each.asset}, tier {each.tier}, {SPAN.get(rule, harmless(each.rule))}"
+            return f"{each.asset}, tier {each.tier}, {SPAN.get(rule, escape_controls(each.rule))}"
         case "tier":
             return f"tier of {'' if each.account is None else each.account}"
         case "asset":
-            return f"new asset {harmless(each.asset)}, at most"
-    return f"{harmless(each.kind)} {harmless(each.role)}"
+            return f"new asset {escape_controls(each.asset)}, at most"
+    return f"{escape_controls(each.kind)} {escape_controls(each.role)}"
 
 
 def _value(each: "DecisionAnswer", value: str | None) -> str:
@@ -84,6 +90,6 @@ def _value(each: "DecisionAnswer", value: str | None) -> str:
     if each.rule == f"R{FRAUD_SCORE}" and value.isdecimal():
         return score_rule(int(value))
     if each.exponent is None or not value.isdecimal():
-        return str(harmless(value))
+        return str(escape_controls(value))
     whole, point, fraction = format_amount(int(value), each.exponent).partition(".")
     return f"{int(whole):,}{point}{fraction}"

@@ -13,10 +13,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from tallystick.common.atomic_files import write_output
-from tallystick.wallet.cli.accounts import Which
+from tallystick.wallet.cli.accounts import AccountArgument
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Holder, Json
-from tallystick.wallet.cli.output import harmless, moment, show_json, show_table, telling
+from tallystick.wallet.cli.output import (
+    escape_controls,
+    moment,
+    reporting_errors,
+    show_json,
+    show_table,
+)
 from tallystick.wallet.errors import NotAccepted, NotFound
 
 if TYPE_CHECKING:
@@ -46,7 +52,7 @@ Until = Annotated[
 
 @grouped
 def history(
-    which: Which = "",
+    which: AccountArgument = "",
     *,
     limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of entries.")] = 20,
     asset: Asset = None,
@@ -88,7 +94,7 @@ def history(
         return entries
 
     who = replace(holder, account=which or holder.account)
-    with telling(json):
+    with reporting_errors(json):
         entries = who.run(call, key=not who.account)
         if json:
             show_json({"entries": [document_of(each) for each in entries]})
@@ -101,7 +107,7 @@ def statement(
     period: Annotated[
         str, typer.Argument(help="Day, month or year, such as 2026-12-24, 2026-12 or 2026.")
     ],
-    which: Which = "",
+    which: AccountArgument = "",
     *,
     out: Annotated[
         Path | None,
@@ -152,7 +158,7 @@ def statement(
         return await wallet.books.save(wallet.account, wanted, out)
 
     who = replace(holder, account=which or holder.account)
-    with telling(json):
+    with reporting_errors(json):
         if out is not None and out.exists() and not force:
             raise FileExistsError(17, "File exists", str(out))
         found = who.run(call, key=not who.account)
@@ -245,7 +251,7 @@ def _show(entries: "Sequence[Entry]") -> None:
     show_table(("time (UTC)", "amount", "asset", "balance", "with", ""), rows)
     said = {each.advice for each in entries if each.advice}
     for advice in sorted(said):
-        typer.echo(f"hint:  {harmless(advice)}", err=True)
+        typer.echo(f"hint:  {escape_controls(advice)}", err=True)
 
 
 def _whom(entry: "Entry") -> str:
@@ -271,7 +277,7 @@ def _note(entry: "Entry") -> str:
 
 @grouped
 def watch(
-    which: Which = "",
+    which: AccountArgument = "",
     *,
     after: Annotated[
         str | None,
@@ -302,7 +308,7 @@ def watch(
                     return  # standard output was closed
 
     who = replace(holder, account=which or holder.account)
-    with telling(json):
+    with reporting_errors(json):
         who.run(call, key=not who.account)
 
 
@@ -312,7 +318,7 @@ def line_of(entry: "Entry", json: bool) -> str:
 
     if json:
         return msgspec.json.encode(document_of(entry)).decode()
-    return f"{moment(entry.time_ms)[:19]}  {harmless(entry)}"
+    return f"{moment(entry.time_ms)[:19]}  {escape_controls(entry)}"
 
 
 def document_of(entry: "Entry") -> dict[str, Any]:

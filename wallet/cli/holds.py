@@ -20,7 +20,7 @@ from tallystick.wallet.cli.outcome_output import (
     score_document,
     score_line,
 )
-from tallystick.wallet.cli.output import moment, show_json, show_pairs, telling
+from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs
 from tallystick.wallet.cli.submission import Sending
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(no_args_is_help=True, help="List, release and deny payments held for review.")
 
-ENDS_S: Final = 2.0
+OUTCOME_TIMEOUT_S: Final = 2.0
 """How long to wait for a released payment's outcome. It becomes final in the same block as the
 decision, so every node has it by then.
 """
@@ -57,7 +57,7 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
         return await wallet.waiting(), wallet.terms
 
-    with telling(json):
+    with reporting_errors(json):
         found, terms = holder.run(call, key=not holder.account)
         if json:
             show_json({"waiting": [_document(each) for each in found]})
@@ -84,7 +84,7 @@ def release(payment: Digest, *, sender: Sending) -> None:
         case = None if sender.json else await _listed(wallet, payment)
         outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
         if outcome and case is not None:
-            then = await _became(wallet, case)
+            then = await _describe_release(wallet, case)
         return outcome
 
     sender.send(call)
@@ -137,7 +137,7 @@ def appoint(
 
     The bank's root account can always review.
     """
-    with telling(sender.json):
+    with reporting_errors(sender.json):
         amounts = _amounts(two_above or [])
 
     async def call(wallet: "Wallet") -> "Outcome":
@@ -158,7 +158,7 @@ def limits(*, holder: Holder, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "Limits":
         return await wallet.limits()
 
-    with telling(json):
+    with reporting_errors(json):
         found = holder.run(call, key=not holder.account)
         if json:
             show_json(_limits_document(found))
@@ -194,7 +194,7 @@ async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
     return None
 
 
-async def _became(wallet: "Wallet", payment: "Reference") -> str:
+async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
     """Describe the payment's state after a release decision.
 
     A settled decision does not imply a settled payment, because dual approval may require a second
@@ -203,7 +203,7 @@ async def _became(wallet: "Wallet", payment: "Reference") -> str:
     from tallystick.wallet.core.outcomes import Interim
 
     try:
-        end = await wallet.wait_for_outcome(payment, timeout_s=ENDS_S)
+        end = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
     except OutcomeUnknown:
         with suppress(WalletError):
             if isinstance(await wallet.resolve(payment), Interim):

@@ -11,7 +11,9 @@ from contextlib import contextmanager, nullcontext
 from types import FrameType
 from typing import Final
 
-REQUESTS: Final = tuple(each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP"))
+TERMINATION_SIGNALS: Final = tuple(
+    each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")
+)
 """Termination signals other than SIGINT that this platform supports.
 
 They are handled like Ctrl-C, because a user who gets no report might pay again.
@@ -39,7 +41,7 @@ def ignore_interrupts() -> None:
     """
     if _Process.one_command and threading.current_thread() is threading.main_thread():
         _Process.ignores_interrupts = True
-        for each in (signal.SIGINT, *REQUESTS):
+        for each in (signal.SIGINT, *TERMINATION_SIGNALS):
             signal.signal(each, signal.SIG_IGN)
 
 
@@ -52,11 +54,15 @@ def like_ctrl_c() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    heard = [each for each in REQUESTS if signal.getsignal(each) is signal.SIG_DFL]
+    heard = [each for each in TERMINATION_SIGNALS if signal.getsignal(each) is signal.SIG_DFL]
     for each in heard:
         signal.signal(each, _interrupt)
     try:
-        with _held_back() if signal.getsignal(signal.SIGINT) is signal.SIG_IGN else nullcontext():
+        with (
+            _sigint_blocked()
+            if signal.getsignal(signal.SIGINT) is signal.SIG_IGN
+            else nullcontext()
+        ):
             yield
     finally:
         for each in heard:
@@ -70,7 +76,7 @@ def _interrupt(_number: int, _frame: FrameType | None) -> None:
 
 
 @contextmanager
-def _held_back() -> Iterator[None]:
+def _sigint_blocked() -> Iterator[None]:
     """Install the default handler for an ignored SIGINT, but block the signal until `_interrupt`
     unblocks it.
     """

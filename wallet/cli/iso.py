@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.wallet.cli.options import Json
-from tallystick.wallet.cli.output import NO, USAGE, bad_path, harmless, show_json, telling
+from tallystick.wallet.cli.output import (
+    NO,
+    USAGE,
+    bad_path,
+    escape_controls,
+    reporting_errors,
+    show_json,
+)
 
 if TYPE_CHECKING:
     from tallystick.network.iso20022.messages import Message
@@ -47,7 +54,7 @@ def check(
     Exit codes: 0 if all messages are valid, 1 if any is invalid, 2 if a file or directory is
     unreadable.
     """
-    with telling(json):
+    with reporting_errors(json):
         judges = None if schemas is None else _schemas_in(schemas)
         documents = []
         for file in files:
@@ -114,11 +121,11 @@ def _verdict(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
         return said | {"error": error.sentence}
     except OSError as error:
         return said | {"missing": True, "error": f"{bad_path(error).sentence}."}
-    told = [_told(message, schemas) for message in messages]
+    told = [_message_document(message, schemas) for message in messages]
     return said | {"taken": all(each["taken"] for each in told), "messages": told}
 
 
-def _told(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
+def _message_document(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
     from tallystick.network.iso20022.messages import NAMESPACE
 
     return {
@@ -145,18 +152,18 @@ def _show(document: dict[str, Any]) -> None:
     """Print one file's validation result as text."""
     if document["error"]:
         mark = "cannot be read" if document["missing"] else _mark(False)
-        typer.echo(f"{harmless(document['file'])} {mark}")
-        typer.echo(f"  {harmless(document['error'])}")
+        typer.echo(f"{escape_controls(document['file'])} {mark}")
+        typer.echo(f"  {escape_controls(document['error'])}")
     for message in document["messages"]:
         where = f"{document['file']}, line {message['line']}: {message['name']}"
-        typer.echo(f"{harmless(where)} {_mark(message['taken'])}")
+        typer.echo(f"{escape_controls(where)} {_mark(message['taken'])}")
         if message["taken"] and message["unknown_to_schemas"]:
             typer.echo(
                 "  No schema in the directory covers this message; only the built-in checks were "
                 "applied."
             )
         for fault in message["faults"]:
-            typer.echo(f"  {harmless(fault['sentence'])}")
+            typer.echo(f"  {escape_controls(fault['sentence'])}")
         if message["faults_more"]:
             typer.echo(f"  … and {message['faults_more']} more errors")
 

@@ -8,7 +8,7 @@ import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.options import Force, Json, PasswordFile
-from tallystick.wallet.cli.output import show_json, show_pairs, show_table, telling
+from tallystick.wallet.cli.output import reporting_errors, show_json, show_pairs, show_table
 from tallystick.wallet.cli.wallet_factory import read_password
 from tallystick.wallet.errors import BadKeystore
 from tallystick.wallet.keys import keystore
@@ -29,7 +29,7 @@ def new(
     """Generate a key and save it in an encrypted file that only its owner can read."""
     from tallystick.wallet.keys.signers import LocalSigner
 
-    with telling(json):
+    with reporting_errors(json):
         check_writable(path, private=True, replace=force)
         password = read_password(password_file, confirm=True)
         if not password:
@@ -56,7 +56,7 @@ def list_(
 
     No password is needed. Shows addresses, but not public keys.
     """
-    with telling(json):
+    with reporting_errors(json):
         rows = []
         for path in sorted(folder.iterdir()):
             if (
@@ -95,7 +95,7 @@ def export(
     """Print the public key of a key file and, with --private, the private key."""
     from tallystick.wallet.keys.signers import LocalSigner
 
-    with telling(json):
+    with reporting_errors(json):
         signer = LocalSigner.from_keystore(path, read_password(password_file))
         document = {"public_key": signer.key.hex(), "address": signer.address}
         if private:

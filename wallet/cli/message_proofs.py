@@ -7,7 +7,7 @@ import typer
 from tallystick.network.iso20022.message_proof import proof_from_bytes, verify_message
 from tallystick.network.proofs.payment_details import ExpectedPayment
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.wallet.cli.output import harmless, show_json, show_pairs
+from tallystick.wallet.cli.output import escape_controls, show_json, show_pairs
 from tallystick.wallet.cli.verification_output import check_documents, show_checks
 
 
@@ -39,5 +39,5 @@ def verify_saved_message(
             "payee": payment.payee.hex(),
         }
     )
-    typer.echo(harmless(document))
+    typer.echo(escape_controls(document))
     return verdict.exit_code

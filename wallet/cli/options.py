@@ -1,7 +1,7 @@
 """Options shared by several commands. Most can also be set through environment variables.
 
 `Payer`, `Holder` and `Reader` are option groups (see `option_groups`) that a command receives as a
-single `Who`.
+single `WalletOptions`.
 """
 
 from pathlib import Path
@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from tallystick.wallet.cli.option_groups import Group
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 
 
 def _plain_amount(text: str) -> str:
@@ -121,8 +121,8 @@ def _payer(
     token_file: TokenFile = None,
     account: Account = "",
     approvals: Approvals = None,
-) -> Who:
-    return Who(network, name, keystore, password_file, token_file, account, approvals)
+) -> WalletOptions:
+    return WalletOptions(network, name, keystore, password_file, token_file, account, approvals)
 
 
 def _holder(
@@ -132,19 +132,19 @@ def _holder(
     password_file: PasswordFile = None,
     token_file: TokenFile = None,
     account: Account = "",
-) -> Who:
-    return Who(network, name, keystore, password_file, token_file, account)
+) -> WalletOptions:
+    return WalletOptions(network, name, keystore, password_file, token_file, account)
 
 
-def _reader(network: Network = HERE, name: As = "", token_file: TokenFile = None) -> Who:
-    return Who(network, name, token_file=token_file)
+def _reader(network: Network = HERE, name: As = "", token_file: TokenFile = None) -> WalletOptions:
+    return WalletOptions(network, name, token_file=token_file)
 
 
-Payer = Annotated[Who, Group(_payer)]
+Payer = Annotated[WalletOptions, Group(_payer)]
 """Option group for commands that sign and send a transaction."""
-Holder = Annotated[Who, Group(_holder)]
+Holder = Annotated[WalletOptions, Group(_holder)]
 """Option group for commands that read an account. If no account is given, it is derived from the
 key.
 """
-Reader = Annotated[Who, Group(_reader)]
+Reader = Annotated[WalletOptions, Group(_reader)]
 """Option group for read-only commands that need no key."""

@@ -15,14 +15,20 @@ from tallystick.wallet.cli.output import (
     DONE,
     NO,
     NOT_FINAL,
-    harmless,
+    escape_controls,
     moment,
     show_json,
     show_pairs,
 )
-from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.core.account_limits import Bound
-from tallystick.wallet.core.change_description import FRAUD_SCORE, SPAN, Names, score, sentences_of
+from tallystick.wallet.core.change_description import (
+    FRAUD_SCORE,
+    SPAN,
+    Names,
+    describe_change,
+    score,
+)
 from tallystick.wallet.core.outcomes import (
     Accepted,
     Expired,
@@ -38,7 +44,7 @@ from tallystick.wallet.core.outcomes import (
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import HINTS
 
-OLD_HINT: Final = (
+EARLIER_ATTEMPT_HINT: Final = (
     "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
     "once. Fix the cause, then run the command with a new --id or without one."
 )
@@ -96,7 +102,7 @@ def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
     signed = decode(raw)
     document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
     if isinstance(signed, Change):
-        said = list(sentences_of(signed, terms, Names(None)))
+        said = list(describe_change(signed, terms, Names(None)))
         return document | {
             "changes": said,
             "signed_by": [each.key.hex() for each in signed.witnesses],
@@ -185,16 +191,16 @@ def _say(document: dict[str, Any]) -> None:
     )
     reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
     said = document["outcome"]
-    if document.get("settled_before") and HANDOVER.again:
+    if document.get("settled_before") and SENT_RECORD.again:
         done = "paid" if "payer" in document else "done"
         said = f"already {done}, in block {document['height']}; nothing was {done} now"
-    old = HANDOVER.again and (document.get("rejected_before") or document.get("expired_before"))
+    old = SENT_RECORD.again and (document.get("rejected_before") or document.get("expired_before"))
     if old:
         said = f"already {said}, in block {document['height']}"
     typer.secho(f"{said}{reason}", fg=colour, bold=True)
     show_details(document)
     if old:
-        typer.echo(f"hint:  {OLD_HINT}", err=True)
+        typer.echo(f"hint:  {EARLIER_ATTEMPT_HINT}", err=True)
         return
     if "reason" in document and (hint := HINTS.get(BY_CODE[document["reason"]])):
         typer.echo(f"hint:  {hint}", err=True)
@@ -220,7 +226,7 @@ def show_details(document: dict[str, Any]) -> None:
         }
     )
     for sentence in document.get("changes", ()):
-        typer.echo(harmless(sentence))
+        typer.echo(escape_controls(sentence))
     for finding in document.get("findings", ()):
         typer.echo(finding_line(finding, asset))
     if "fraud_score" in document:

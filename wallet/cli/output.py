@@ -22,7 +22,7 @@ from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.text_checks import INVISIBLE_CHARACTERS
 from tallystick.wallet.cli.interrupts import ignore_interrupts, like_ctrl_c, uninterrupted
-from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.core.outcomes import (
     Reference,
 )
@@ -60,7 +60,7 @@ PATH_HINTS = {
 """Hints for file system errors, by errno."""
 
 
-def is_somebody_there() -> bool:
+def is_interactive() -> bool:
     """Return whether the command runs in an interactive terminal and can prompt the user."""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
@@ -80,33 +80,33 @@ def exit_code_of(error: WalletError) -> int:
 
 
 @contextmanager
-def telling(json: bool) -> Iterator[None]:
+def reporting_errors(json: bool) -> Iterator[None]:
     """Convert errors in a wallet command to a message (or JSON) and an exit code.
 
     Every wallet command runs in this context, in which printing never raises. Once a transaction
     has been sent, the exit code is that of its outcome, or `NOT_FINAL` if that is unknown, even if
     the command itself fails.
     """
-    HANDOVER.clear()
+    SENT_RECORD.clear()
     with safe_output() as output:
         try:
             with like_ctrl_c():
                 yield
         except (typer.Exit, typer.Abort, typer.BadParameter):
-            _tell_lost(output)
+            _warn_output_lost(output)
             raise
         except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  # most are raised again
             with uninterrupted():
-                if HANDOVER.references:
+                if SENT_RECORD.references:
                     ignore_interrupts()
-                if HANDOVER.references and _would_mislead(error):
-                    code = NOT_FINAL if HANDOVER.exit_code is None else HANDOVER.exit_code
-                    fail(_accident(error), json, code)
+                if SENT_RECORD.references and _would_mislead(error):
+                    code = NOT_FINAL if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
+                    fail(_error_after_sending(error), json, code)
                 _tell(error, json)
-        if HANDOVER.references:
+        if SENT_RECORD.references:
             ignore_interrupts()
         output.flush()
-        if _tell_lost(output) and not HANDOVER.references:
+        if _warn_output_lost(output) and not SENT_RECORD.references:
             raise typer.Exit(USAGE)
 
 
@@ -122,7 +122,7 @@ def _tell(error: BaseException, json: bool) -> NoReturn:
             fail(BadFile(sentence, hint="Choose another name, or pass --force."), json)
         case OSError():
             fail(bad_path(error), json)
-        case KeyboardInterrupt() if HANDOVER.again:
+        case KeyboardInterrupt() if SENT_RECORD.again:
             sentence = "Interrupted. Nothing was sent."
             fail(WalletError(sentence, hint="Run the same command again."), json, INTERRUPTED)
         case _:
@@ -144,7 +144,7 @@ def _would_mislead(error: BaseException) -> bool:
     return True
 
 
-def _accident(error: BaseException) -> WalletError:
+def _error_after_sending(error: BaseException) -> WalletError:
     """Build the error to report when a command fails after sending a transaction."""
     if isinstance(error, KeyboardInterrupt):
         what = "Interrupted."
@@ -157,12 +157,12 @@ def _accident(error: BaseException) -> WalletError:
         place = f"{Path(frame.filename).name}, line {frame.lineno}"
         what = f"Internal error ({type(error).__name__}: {error}; {place})."
     ends = {DONE: "It has settled.", NO: "It will not settle."}
-    end = ends.get(-1 if HANDOVER.exit_code is None else HANDOVER.exit_code)
-    reference = HANDOVER.one
+    end = ends.get(-1 if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code)
+    reference = SENT_RECORD.one
     ask = "Look up its outcome"
     if reference is not None:
         ask += f": tallystick receipt show {reference.account.hex()} {reference.id.hex()}"
-    hint = " ".join(each for each in (f"{ask}.", HANDOVER.again) if each)
+    hint = " ".join(each for each in (f"{ask}.", SENT_RECORD.again) if each)
     told = WalletError(f"{what} {end or 'It may have been sent.'}", hint=hint)
     if end is None:
         told.code = OutcomeUnknown.code
@@ -170,7 +170,7 @@ def _accident(error: BaseException) -> WalletError:
     return told
 
 
-def _tell_lost(output: SafeStream) -> bool:
+def _warn_output_lost(output: SafeStream) -> bool:
     """Warn if writing to standard output failed, unless the reader closed the pipe. Return whether
     a warning was printed.
     """
@@ -178,13 +178,13 @@ def _tell_lost(output: SafeStream) -> bool:
         return False
     why = getattr(output.lost, "strerror", None) or output.lost
     typer.secho(f"warning: standard output: {why}", fg="yellow", err=True)
-    if reference := HANDOVER.one:
+    if reference := SENT_RECORD.one:
         typer.echo("         The exit code reflects the outcome of this transaction:", err=True)
-        _tell_names(reference)
+        _print_identifiers(reference)
     return True
 
 
-def _tell_names(reference: Reference) -> None:
+def _print_identifiers(reference: Reference) -> None:
     for name, value in names_of(reference).items():
         typer.echo(f"       {name:7} {value}", err=True)
 
@@ -215,9 +215,9 @@ def fail(
             document["request_id"] = error.request_id
         show_json({"error": document, **(progress or {})})
     else:
-        typer.secho(f"error: {harmless(error.sentence)}", fg="red", err=True)
+        typer.secho(f"error: {escape_controls(error.sentence)}", fg="red", err=True)
         if error.reference is not None:
-            _tell_names(error.reference)
+            _print_identifiers(error.reference)
         if error.request_id:
             typer.echo(f"       request {error.request_id}", err=True)
         if error.hint:
@@ -246,7 +246,7 @@ def show_pairs(pairs: Mapping[str, object]) -> None:
     width = max((len(name) for name in pairs), default=0)
     for name, value in pairs.items():
         if value is not None and value != "":
-            typer.echo(f"{name.ljust(width)}  {harmless(value)}")
+            typer.echo(f"{name.ljust(width)}  {escape_controls(value)}")
 
 
 def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = "") -> None:
@@ -270,7 +270,7 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
     for number, column in enumerate(columns, start=1):
         table.add_column(column, overflow="fold", no_wrap=number < len(columns))
     for row in rows:
-        table.add_row(*(Text(harmless(cell)) for cell in row))  # Text disables Rich markup
+        table.add_row(*(Text(escape_controls(cell)) for cell in row))  # Text disables Rich markup
     console = Console()
     width = console.measure(table, options=console.options.update(max_width=WIDTH_MAX))
     if width.minimum <= console.width:
@@ -283,7 +283,7 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
             show_pairs(dict(zip(columns, row, strict=True)))
 
 
-def harmless(value: object) -> str:
+def escape_controls(value: object) -> str:
     """Convert a value to text with control characters escaped, because it may come from an
     untrusted node.
 

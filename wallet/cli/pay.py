@@ -13,12 +13,12 @@ from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Json, Payer, Timeout
-from tallystick.wallet.cli.output import USAGE, is_somebody_there
+from tallystick.wallet.cli.output import USAGE, is_interactive
 from tallystick.wallet.cli.payment_file.options import FileJob, FileOptions
 from tallystick.wallet.cli.payment_requests import text_of
-from tallystick.wallet.cli.sent_record import HANDOVER
-from tallystick.wallet.cli.submission import Sender, again, named, send
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.sent_record import SENT_RECORD
+from tallystick.wallet.cli.submission import Sender, id_or_random, rerun_hint, send
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def pay(
         return
     if not (creditor and amount and asset):
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
-    sender = Sender(who, named(id_), TIMEOUT_S if timeout is None else timeout, json)
+    sender = Sender(who, id_or_random(id_), TIMEOUT_S if timeout is None else timeout, json)
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.cli.payment_file.journal import Journal
@@ -154,7 +154,7 @@ def _is_request(creditor: str, asset: str) -> bool:
 
 
 def _pay_request(
-    who: Who,
+    who: WalletOptions,
     text: str,
     amount: str,
     id_: str,
@@ -181,11 +181,11 @@ def _pay_request(
         timeout_s = TIMEOUT_S if timeout is None else timeout
         if (paid := await confirm_unless_paid(wallet, asked, id_ or None, timeout_s)) is not None:
             return paid
-        chosen = named(id_) if asked.several else id_
-        HANDOVER.again = again(chosen if asked.several else "")
+        chosen = id_or_random(id_) if asked.several else id_
+        SENT_RECORD.again = rerun_hint(chosen if asked.several else "")
         if not json:
             payee = f"to {asked.name} ({_bank_of(asked, wallet)}), for {asked.reference}"
-            if ask and is_somebody_there():
+            if ask and is_interactive():
                 minor = amount_to_pay(asked, amount or None, wallet.terms.exponents)
                 _ask(f"Pay {wallet.terms.text(minor, asked.asset)} {asked.asset} {payee}?")
             else:
@@ -196,7 +196,7 @@ def _pay_request(
             )
         except WalletError as error:
             if error.reference is not None:  # the attempt's id cannot be passed as --id
-                error.hint = f"{error.hint} {HANDOVER.again}".strip()
+                error.hint = f"{error.hint} {SENT_RECORD.again}".strip()
             raise
 
     send(who, call, json)
@@ -213,7 +213,7 @@ def _ask(question: str) -> None:
         raise typer.Exit(USAGE)
 
 
-def _pay_file(who: Who, job: FileJob, json: bool) -> None:
+def _pay_file(who: WalletOptions, job: FileJob, json: bool) -> None:
     from tallystick.wallet.cli.payment_file.command import pay_file, preview_file
 
     (preview_file if job.dry_run else pay_file)(who, job, json)

@@ -13,8 +13,15 @@ import typer
 
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Json, Reader
-from tallystick.wallet.cli.output import USAGE, harmless, moment, show_json, show_table, telling
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.output import (
+    USAGE,
+    escape_controls,
+    moment,
+    reporting_errors,
+    show_json,
+    show_table,
+)
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import BadFile, NotFound
 from tallystick.wallet.transport.network_file import read_bounded
 
@@ -43,7 +50,7 @@ Replace = Annotated[
 ]
 
 
-def _ask(who: Who, call: "Callable[[Payees], Awaitable[T]]") -> T:
+def _ask(who: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
     async def with_payees(wallet: "Wallet") -> T:
         return await call(wallet.books.payees)
 
@@ -71,7 +78,7 @@ def list_(
             return (await payees.find([text]))[text].payees
         return await payees.listed(ended=ended)
 
-    with telling(json):
+    with reporting_errors(json):
         found = _ask(reader, call)
         if json:
             show_json({"payees": found})
@@ -114,7 +121,7 @@ def add(
     async def call(payees: "Payees") -> "AddedPayees":
         return await payees.add([typed], replace=replace)
 
-    with telling(json):
+    with reporting_errors(json):
         done = _ask(reader, call)
         if done.wrong:
             said = "; ".join(f"{each.field}: {each.sentence}" for each in done.wrong)
@@ -141,12 +148,12 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
         await payees.remove(found[0].id)
         return found[0]
 
-    with telling(json):
+    with reporting_errors(json):
         gone = _ask(reader, call)
         if json:
             show_json({"removed": gone})
         else:
-            typer.echo(harmless(f"removed {gone.name}, {gone.party.account}"))
+            typer.echo(escape_controls(f"removed {gone.name}, {gone.party.account}"))
 
 
 @app.command("import")
@@ -182,14 +189,16 @@ def import_(
     from tallystick.wallet.core.payee_file import parse_payees
     from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 
-    with telling(json):
+    with reporting_errors(json):
         payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
         _stop_at(file, payees.faults, json)
         for warning in payees.warnings:
-            typer.secho(harmless(f"{file}: {warning}"), fg="yellow", err=True)
+            typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
         if payees.others and not json:
             typer.secho(
-                f"ignored columns: {harmless(', '.join(payees.others))}", fg="yellow", err=True
+                f"ignored columns: {escape_controls(', '.join(payees.others))}",
+                fg="yellow",
+                err=True,
             )
         if not payees.lines:
             raise BadFile(
@@ -233,7 +242,7 @@ def _stop_at(file: Path, faults: "Sequence[Fault]", json: bool) -> None:
         )
         raise typer.Exit(USAGE)
     for fault in faults[:SHOWN_MAX]:
-        typer.secho(harmless(f"{file}: {fault}"), fg="red", err=True)
+        typer.secho(escape_controls(f"{file}: {fault}"), fg="red", err=True)
     if len(faults) > SHOWN_MAX:
         typer.echo(f"… and {len(faults) - SHOWN_MAX} more; --json lists all", err=True)
     typer.echo("Nothing was changed. Correct the lines.", err=True)

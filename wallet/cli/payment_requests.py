@@ -12,7 +12,7 @@ import typer
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Force, Holder, Json, Payer, Timeout
-from tallystick.wallet.cli.output import show_json, telling
+from tallystick.wallet.cli.output import reporting_errors, show_json
 from tallystick.wallet.cli.submission import send
 from tallystick.wallet.errors import BadFile
 
@@ -89,7 +89,7 @@ def request(
             badge=None if badge is None else text_of(badge),
         )
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         made = holder.run(call, key=badge is None or not holder.account)
@@ -197,7 +197,7 @@ def badge(
         before = None if add_to is None else text_of(add_to)
         return wallet.sign_badge(which, shown, until=timedelta(days=days), add_to=before)
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         text = str(holder.run(call, key=True))

@@ -20,14 +20,14 @@ from tallystick.wallet.cli.output import (
     DONE,
     NO,
     UNREACHABLE,
+    escape_controls,
     fail,
-    harmless,
     moment,
+    reporting_errors,
     show_json,
     show_table,
-    telling,
 )
-from tallystick.wallet.cli.sent_record import HANDOVER
+from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.cli.submission import Sender, Sending
 from tallystick.wallet.errors import NotTaken, WalletError
 
@@ -44,13 +44,13 @@ app = typer.Typer(
     help="Show and upgrade the network's protocol level.",
 )
 
-FIRST_TO_SAY = "0.2.0"
+FIRST_RELEASE_WITH_VERSION = "0.2.0"
 """The first release whose nodes report their version."""
 
 Level = Annotated[
     int, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
 ]
-Given = Annotated[
+ReadyFiles = Annotated[
     list[Path] | None,
     typer.Option(
         "--ready",
@@ -72,7 +72,7 @@ def show(reader: Reader, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "NetworkLevel":
         return await wallet.level()
 
-    with telling(json):
+    with reporting_errors(json):
         found = reader.run(call, key=False)
         if json:
             show_json(_document(found))
@@ -85,7 +85,7 @@ def show(reader: Reader, json: Json = False) -> None:
 @grouped
 def ready(
     level: Level,
-    given: Given = None,
+    given: ReadyFiles = None,
     out: Annotated[
         Path | None,
         typer.Option(
@@ -106,7 +106,7 @@ def ready(
     async def call(wallet: "Wallet") -> "Readiness":
         return await wallet.ready(level, _read(given))
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         found = reader.run(call, key=False)
@@ -131,7 +131,7 @@ def raise_(
     latest: Annotated[
         bool, typer.Option("--latest", help="Perform every missing upgrade, one level at a time.")
     ] = False,
-    given: Given = None,
+    given: ReadyFiles = None,
     *,
     sender: Sending,
 ) -> None:
@@ -174,7 +174,7 @@ async def _upgrade(
     found = await wallet.ready(level, given)
     if not found.enough:
         raise _not_ready(found, _names(wallet))
-    kept = KeptRaise(level, wallet.digester)
+    kept = PendingUpgradeFile(level, wallet.digester)
     try:
         outcome = await wallet.raise_level(found, id=id_, timeout_s=timeout_s, keep=kept.write)
     except NotTaken:
@@ -218,7 +218,7 @@ async def _upgrade_to_latest(
         if exit_code != DONE:
             break
         report["level"] = level
-    HANDOVER.end(exit_code)
+    SENT_RECORD.end(exit_code)
     if sender.json:
         show_json(report)
     elif upgrades:
@@ -228,16 +228,16 @@ async def _upgrade_to_latest(
 
 async def _current_and_latest(wallet: "Wallet") -> tuple[int, int]:
     """Return the network's level, and the highest level that this release or any node supports."""
-    from tallystick.wallet.core.upgrade_readiness import BRINGS
+    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     found = await wallet.level()
     errors = [each.error for each in found.nodes if each.error is not None]
     if len(errors) == len(found.nodes):
         raise errors[0]
-    return found.level, max(found.level, found.newest, *BRINGS)
+    return found.level, max(found.level, found.newest, *LEVEL_FEATURES)
 
 
-class KeptRaise:
+class PendingUpgradeFile:
     """A file that holds the signed upgrade transaction until its outcome is known.
 
     A validator that is downgraded to an older release may delete the transaction while still being
@@ -321,7 +321,7 @@ def _say_ready(found: "Readiness", names: dict[int, str]) -> None:
     ready = ", ".join(names.get(each.member, f"member {each.member}") for each in found.ready)
     typer.echo(f"ready for level {found.level}: {ready or 'none'}")
     for line in _missing(found, names):
-        typer.echo(harmless(f"missing: {line}"))
+        typer.echo(escape_controls(f"missing: {line}"))
     if found.enough:
         typer.echo(
             "enough validators are ready; their signatures are valid until "
@@ -363,7 +363,7 @@ def _say(found: "NetworkLevel") -> None:
     show_table(("node", "release", "max level", ""), rows)
     for each in found.nodes:
         if each.error is not None:
-            typer.echo(harmless(f"{each.name}: {each.error.sentence}"))
+            typer.echo(escape_controls(f"{each.name}: {each.error.sentence}"))
     after = found.level + 1
     if found.newest < after:
         typer.echo("no node supports a higher level")
@@ -373,10 +373,10 @@ def _say(found: "NetworkLevel") -> None:
 
 def _say_next(found: "NetworkLevel", level: int) -> None:
     """Print what `level` adds, and whether enough validators support it."""
-    from tallystick.wallet.core.upgrade_readiness import BRINGS
+    from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     typer.echo(f"\nlevel {level} adds:")
-    for each in BRINGS.get(
+    for each in LEVEL_FEATURES.get(
         level, ("unknown to this release; see the release notes of the newer one",)
     ):
         typer.echo(f"  - {each}")
@@ -413,7 +413,7 @@ def _failures(survives: int) -> str:
 def _release(node: "NodeLevel") -> str:
     if node.error is not None:
         return "no answer" if node.error.code == "UNREACHABLE" else "no access"
-    return node.release or f"before {FIRST_TO_SAY}"
+    return node.release or f"before {FIRST_RELEASE_WITH_VERSION}"
 
 
 def _part(node: "NodeLevel") -> str:

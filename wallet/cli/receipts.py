@@ -21,7 +21,7 @@ from tallystick.wallet.cli.options import (
     Timeout,
 )
 from tallystick.wallet.cli.outcome_output import outcome_document, show_outcome
-from tallystick.wallet.cli.output import NO, fail, show_json, telling
+from tallystick.wallet.cli.output import NO, fail, reporting_errors, show_json
 from tallystick.wallet.cli.verification_output import show_verdict
 from tallystick.wallet.cli.wallet_factory import genesis_at
 from tallystick.wallet.core.tx_builder import Terms
@@ -68,7 +68,7 @@ def show(
     async def call(wallet: "Wallet") -> "tuple[Outcome, Terms]":
         return await wallet.resolve(account, id_, wanted), wallet.terms
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         outcome, terms = reader.run(call, key=False)
@@ -124,13 +124,13 @@ def absent(
     wanted = _digest(digest) if digest else None
 
     async def call(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        found = wanted_in(transaction, account, id_, wanted, wallet.digester)
+        found = find_transaction_in_file(transaction, account, id_, wanted, wallet.digester)
         waits_s = TIMEOUT_S if timeout is None else timeout
         return await wallet.resolve(
             account, id_, transaction=found, timeout_s=waits_s
         ), wallet.terms
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         outcome, terms = reader.run(call, key=False)
@@ -200,7 +200,7 @@ def verify(
     from tallystick.wallet.errors import Untrusted
     from tallystick.wallet.verification.proof_files import matched_to_request
 
-    with telling(json):
+    with reporting_errors(json):
         document = genesis_at(genesis)
         verifier, expected = (
             Verifier(document),
@@ -247,7 +247,7 @@ def _digest(text: str) -> bytes:
     return bytes.fromhex(text.removeprefix("0x"))
 
 
-def wanted_in(
+def find_transaction_in_file(
     path: Path, account: str, id_: str, digest: bytes | None, digester: "Digester"
 ) -> "Transaction":
     """Find the transaction with the given account, id and optional digest in a file.

@@ -14,10 +14,10 @@ from tallystick.wallet.cli.output import (
     DONE,
     NO,
     NOT_FINAL,
+    reporting_errors,
     show_json,
     show_pairs,
     show_table,
-    telling,
 )
 from tallystick.wallet.cli.payment_requests import text_of
 
@@ -53,7 +53,7 @@ def request_status(
     """
     from tallystick.wallet.core.payment_request import PaymentRequest
 
-    with telling(json):
+    with reporting_errors(json):
         asked = PaymentRequest.read(text_of(request))
 
         async def call(wallet: "Wallet") -> "RequestStatus":

@@ -12,7 +12,7 @@ from tallystick.wallet.core.outcomes import Reference
 
 
 @dataclass(slots=True)
-class Handover:
+class SentRecord:
     """The transactions that the current command has sent, and the exit code for their outcome."""
 
     references: list[Reference] = field(default_factory=list)
@@ -38,4 +38,4 @@ class Handover:
         self.references, self.again, self.exit_code = [], "", None
 
 
-HANDOVER = Handover()
+SENT_RECORD = SentRecord()

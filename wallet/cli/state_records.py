@@ -12,7 +12,7 @@ from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.governance_history import changes
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import GENESIS_HERE, Force, GenesisFile, Json, Out, Reader
-from tallystick.wallet.cli.output import fail, harmless, show_json, telling
+from tallystick.wallet.cli.output import escape_controls, fail, reporting_errors, show_json
 from tallystick.wallet.cli.verification_output import check_documents, show_checks
 from tallystick.wallet.cli.wallet_factory import genesis_at
 
@@ -70,7 +70,7 @@ def show(
     async def call(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
         return await wallet.record(record), wallet.network.genesis
 
-    with telling(json):
+    with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
         found, genesis = reader.run(call, key=False)
@@ -102,7 +102,7 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with telling(json):
+    with reporting_errors(json):
         trusted = genesis_at(genesis)
         try:
             record = record_from_bytes(read_proof(file))
@@ -165,16 +165,18 @@ def _say(record: "ProvenRecord", genesis: "Genesis") -> None:
     names = FIELDS.get(bytes.fromhex(document["key"]).split(b"/")[0]) if format_ in (1, 2) else None
     if names is None:
         # a record type that this release does not know
-        typer.echo(f"  {harmless(document['fields'])}")
+        typer.echo(f"  {escape_controls(document['fields'])}")
         return
     for name, field in _labelled(names, fields):
         if name not in ENTRIES:
-            typer.echo(f"  {name}: {harmless(field)}")
+            typer.echo(f"  {name}: {escape_controls(field)}")
             continue
         typer.echo(f"  {name}:{'' if field else ' none'}")
         for entry in field:
             said = _labelled(ENTRIES[name], entry)
-            typer.echo("    " + ", ".join(f"{part} {harmless(value)}" for part, value in said))
+            typer.echo(
+                "    " + ", ".join(f"{part} {escape_controls(value)}" for part, value in said)
+            )
 
 
 def _labelled(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:

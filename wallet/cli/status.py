@@ -11,10 +11,10 @@ from tallystick.wallet.cli.output import (
     DONE,
     NO,
     UNREACHABLE,
-    harmless,
+    escape_controls,
+    reporting_errors,
     show_json,
     show_table,
-    telling,
 )
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def status(reader: Reader, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "list[NodeStatus]":
         return await wallet.status()
 
-    with telling(json):
+    with reporting_errors(json):
         found = reader.run(call, key=False)
         nodes, unlisted, settles = [_row(each) for each in found], _unlisted(found), _settles(found)
         if json:
@@ -40,13 +40,13 @@ def status(reader: Reader, json: Json = False) -> None:
         else:
             _table(nodes, unlisted)
             if settles is False:
-                typer.echo(_STANDS_STILL)
+                typer.echo(_STALLED_MESSAGE)
     if settles is None:
         raise typer.Exit(UNREACHABLE)
     raise typer.Exit(DONE if settles else NO)
 
 
-_STANDS_STILL = (
+_STALLED_MESSAGE = (
     "The network is not settling: no validator is ready. Run `tallystick why-stalled` to see what "
     "a validator is waiting for."
 )
@@ -150,7 +150,7 @@ def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
     names = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
     show_table(names, rows)
     for note in notes:
-        typer.echo(harmless(note))
+        typer.echo(escape_controls(note))
     if any(
         node["error"]["code"] in ("UNAUTHENTICATED", "FORBIDDEN")
         for node in nodes

@@ -14,9 +14,9 @@ from tallystick.wallet.argument_checks import new_id
 from tallystick.wallet.cli.option_groups import Group
 from tallystick.wallet.cli.options import TIMEOUT_S, Json, Payer, Timeout, TransactionId
 from tallystick.wallet.cli.outcome_output import exit_of, show_outcome
-from tallystick.wallet.cli.output import telling
-from tallystick.wallet.cli.sent_record import HANDOVER
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.output import reporting_errors
+from tallystick.wallet.cli.sent_record import SENT_RECORD
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
 
 
-def named(id_: str) -> str:
+def id_or_random(id_: str) -> str:
     """Return `id_`, or a random id if it is empty.
 
     The id is chosen before sending so that an interrupted command can report it.
@@ -35,7 +35,7 @@ def named(id_: str) -> str:
 
 
 def send(
-    who: Who,
+    who: WalletOptions,
     call: "Callable[[Wallet], Awaitable[Outcome]]",
     json: bool,
     id_: str = "",
@@ -51,22 +51,22 @@ def send(
         key: False if `call` does not sign anything.
     """
 
-    from tallystick.wallet.cli.approval_option import Wanted, ask
+    from tallystick.wallet.cli.approval_option import ApprovalRequired, write_approval_request
 
     async def with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
         try:
             return await call(wallet), wallet.terms
-        except Wanted as wanted:
-            await ask(wallet, wanted, json)
+        except ApprovalRequired as wanted:
+            await write_approval_request(wallet, wanted, json)
             return None, wallet.terms
 
-    with telling(json):
-        HANDOVER.again = again(id_)
+    with reporting_errors(json):
+        SENT_RECORD.again = rerun_hint(id_)
         if who.approvals is not None:
             _check_request(who.approvals)
         outcome, terms = who.run(with_terms, key=key)
         if outcome is not None:
-            HANDOVER.end(exit_of(outcome))
+            SENT_RECORD.end(exit_of(outcome))
             show_outcome(outcome, terms, json)
 
 
@@ -79,7 +79,7 @@ def _check_request(file: Path) -> None:
         raise BadFile(f"{file} already exists", hint=hint) from None
 
 
-def again(id_: str) -> str:
+def rerun_hint(id_: str) -> str:
     """Return a hint on how to rerun the command safely."""
     with_id = f" with --id {id_}" if id_ else ""
     return f"Or run the same command again{with_id}: the same id is never executed twice."
@@ -89,7 +89,7 @@ def again(id_: str) -> str:
 class Sender:
     """Options of a command that sends one transaction: signer, id, timeout and output format."""
 
-    who: Who
+    who: WalletOptions
     id: str
     """The transaction id. Never empty."""
     timeout_s: float | None
@@ -113,7 +113,7 @@ class Sender:
 def _sender(
     *, id_: TransactionId = "", who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> Sender:
-    return Sender(who, named(id_), timeout, json)
+    return Sender(who, id_or_random(id_), timeout, json)
 
 
 Sending = Annotated[Sender, Group(_sender)]

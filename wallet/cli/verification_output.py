@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from tallystick.wallet.cli.outcome_output import outcome_document, payment_document, show_details
-from tallystick.wallet.cli.output import harmless, show_json
+from tallystick.wallet.cli.output import escape_controls, show_json
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.non_inclusion import Absence
@@ -28,7 +28,7 @@ def show_checks(checks: "Iterable[Check]") -> None:
             if check.ok
             else typer.style("FAIL", fg="red", bold=True)
         )
-        typer.echo(f"{mark} {check.name.ljust(12)} {harmless(check.sentence)}")
+        typer.echo(f"{mark} {check.name.ljust(12)} {escape_controls(check.sentence)}")
 
 
 def show_verdict(

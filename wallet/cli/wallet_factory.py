@@ -32,7 +32,7 @@ SECRET_BYTES_MAX = 16 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Who:
+class WalletOptions:
     """The command-line options that select a network, a key and an account."""
 
     network: Path
@@ -96,7 +96,7 @@ class Who:
 
     def wallet(self, *, key: bool) -> "Wallet":
         """Create a wallet that is not connected yet. It can sign only if `key` is true."""
-        from tallystick.wallet.cli.approval_option import Nobody
+        from tallystick.wallet.cli.approval_option import DeferredSigner
         from tallystick.wallet.cli.command_wallet import CommandWallet
         from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -109,7 +109,7 @@ class Who:
         network = NetworkFile.load(self.network)
         signer: Signer | None = None
         if key:
-            signer = self.signer() if self.approvals is None else Nobody(self.approvals)
+            signer = self.signer() if self.approvals is None else DeferredSigner(self.approvals)
         account = self.account or (self._root_account(network) if self.approvals else None)
         return CommandWallet(network, signer, account, self.token())
 

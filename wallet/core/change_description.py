@@ -54,7 +54,7 @@ DUTIES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Present:
+class GovernanceState:
     """The current governance state, from verified state records. Fields that were not queried are
     empty.
     """
@@ -134,8 +134,8 @@ def score_rule(limit: int) -> str:
     return f"from {score(rule.high_points)}: {high}; no score within {rule.within_ms} ms: {none}"
 
 
-def sentences_of(
-    change: Change, terms: Terms, names: Names, now: Present | None = None
+def describe_change(
+    change: Change, terms: Terms, names: Names, now: GovernanceState | None = None
 ) -> Iterator[str]:
     """Yield one sentence for each item in a change. If `now` is given, include the current
     values.
@@ -151,7 +151,7 @@ def sentences_of(
         said = f"Accounts of tier {limit.tier} may send at most {grouped_amount(limit.limit_minor, limit.asset, terms)} {SPAN.get(limit.rule, f'by rule R{limit.rule:02}')}"
         if limit.rule == FRAUD_SCORE:
             said = _scored(limit)
-        yield f"{said}{_since(limit, now)}.{_before(limit, now, terms) if now is not None else ''}{_beside(limit, change, now, terms)}{_who_looks(limit, change, now, terms)}"
+        yield f"{said}{_since(limit, now)}.{_before(limit, now, terms) if now is not None else ''}{_unreachable_limit_note(limit, change, now, terms)}{_review_range_note(limit, change, now, terms)}"
     for tier in change.tiers:
         account = now.accounts.get(tier.holder) if now is not None else None
         before = f" Its current tier is {account.tier}." if account is not None else ""
@@ -181,7 +181,9 @@ def _scored(limit: NewLimit) -> str:
     )
 
 
-def _who_looks(limit: NewLimit, change: Change, now: Present | None, terms: Terms) -> str:
+def _review_range_note(
+    limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
+) -> str:
     """Return a sentence on the amount up to which the fraud score rule can hold payments. Above it,
     the score is only recorded.
     """
@@ -200,14 +202,14 @@ def _who_looks(limit: NewLimit, change: Change, now: Present | None, terms: Term
     return " No payment is held because of its score until people_decide is set."
 
 
-def _since(limit: NewLimit, now: Present | None) -> str:
+def _since(limit: NewLimit, now: GovernanceState | None) -> str:
     if not limit.from_height or (now is not None and limit.from_height <= now.height + 1):
         return ", from the next block on"
     ahead = f" ({limit.from_height - now.height:,} blocks from now)" if now is not None else ""
     return f", from block {limit.from_height} on{ahead}"
 
 
-def _before(limit: NewLimit, now: Present, terms: Terms) -> str:
+def _before(limit: NewLimit, now: GovernanceState, terms: Terms) -> str:
     """Describe the current limit and any scheduled ones. A new limit cancels those that would start
     at or after its own start.
     """
@@ -237,7 +239,9 @@ def _before(limit: NewLimit, now: Present, terms: Terms) -> str:
     return said
 
 
-def _beside(limit: NewLimit, change: Change, now: Present | None, terms: Terms) -> str:
+def _unreachable_limit_note(
+    limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
+) -> str:
     """Return a warning if the change leaves the per-payment limit above the 24-hour limit, while
     changing only one of the two.
     """
@@ -257,7 +261,7 @@ def _beside(limit: NewLimit, change: Change, now: Present | None, terms: Terms) 
     return ""
 
 
-def _holder(role: str, now: Present | None, names: Names) -> str:
+def _holder(role: str, now: GovernanceState | None, names: Names) -> str:
     record = now.roles.get(role) if now is not None else None
     return f" Now: {names.account(record.holder)}." if record is not None else ""
 

@@ -31,7 +31,12 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.money import parse_amount
 from tallystick.network.wire.text_checks import is_code
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
-from tallystick.wallet.core.change_description import DAY_MS, FRAUD_SCORE, Present, grouped_amount
+from tallystick.wallet.core.change_description import (
+    DAY_MS,
+    FRAUD_SCORE,
+    GovernanceState,
+    grouped_amount,
+)
 from tallystick.wallet.core.change_file import Entry, refuse
 from tallystick.wallet.core.tx_builder import Parts, Terms
 from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
@@ -104,11 +109,11 @@ RULES: Final = {"one_payment": 1, "people_decide": 2, "in_24_hours": 4, "fraud_s
 """AML rule number for each limit field of a change file."""
 AMOUNTS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap")
 
-SILENCE_DAYS: Final = 30
+SUCCESSOR_AFTER_DAYS: Final = 30
 """Default number of days without activity by the governor after which a successor may take over."""
 
 
-class Reading:
+class ChangePlanner:
     """Converts change file entries to the parts of a `Change` for one network."""
 
     def __init__(self, genesis: Genesis, terms: Terms, entries: Sequence[Entry]) -> None:
@@ -126,7 +131,7 @@ class Reading:
         tiers = [self._account(each, "account") for each in self._of("account")]
         return {*tiers, *(self._account(each, "holder") for each in self._of("role"))}
 
-    def parts(self, now: Present) -> Parts:
+    def parts(self, now: GovernanceState) -> Parts:
         """Return the parts of the change. Raises `Refused` with the line number and cause if an
         entry is invalid for this network.
         """
@@ -169,7 +174,7 @@ class Reading:
     def _of(self, table: str) -> list[Entry]:
         return [entry for entry in self._entries if entry.table == table]
 
-    def _limits(self, entry: Entry, now: Present) -> Iterator[tuple[Entry, NewLimit]]:
+    def _limits(self, entry: Entry, now: GovernanceState) -> Iterator[tuple[Entry, NewLimit]]:
         asset, tier = entry.values["asset"].upper(), _whole(entry, "tier", 3)
         if asset not in self._added and asset not in self._terms.exponents:
             known = ", ".join(sorted({*self._terms.exponents, *self._added}))
@@ -212,7 +217,7 @@ class Reading:
                 "one of them",
             )
 
-    def _tier(self, entry: Entry, now: Present) -> NewTier:
+    def _tier(self, entry: Entry, now: GovernanceState) -> NewTier:
         holder = self._account(entry, "account")
         self._check_there(entry, "account", holder, now)
         return NewTier(holder, _whole(entry, "tier", 3), replaced(now.tiers.get(holder)))
@@ -235,7 +240,7 @@ class Reading:
             entry.fault("issuer", f"{name!r} is not a participant: {self._banks()}")
         return NewAsset(code, issuer, self._minor(entry, "supply_cap", code, 1))
 
-    def _role(self, entry: Entry, now: Present) -> NewRole:
+    def _role(self, entry: Entry, now: GovernanceState) -> NewRole:
         role = entry.values["role"].lower()
         if role not in ROLES:
             entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(ROLES)}")
@@ -246,7 +251,7 @@ class Reading:
             days = (
                 _whole(entry, "after_days", 36_500)
                 if "after_days" in entry.values
-                else SILENCE_DAYS
+                else SUCCESSOR_AFTER_DAYS
             )
             if not days:
                 entry.fault("after_days", "after_days must be at least 1")
@@ -255,7 +260,9 @@ class Reading:
             entry.fault("after_days", "after_days applies only to the successor role")
         return NewRole(role, holder, after_ms, replaced(now.roles.get(role)))
 
-    def _check_there(self, entry: Entry, name: str, account: AccountId, now: Present) -> None:
+    def _check_there(
+        self, entry: Entry, name: str, account: AccountId, now: GovernanceState
+    ) -> None:
         if now.accounts.get(account, account) is None:
             entry.fault(name, f"there is no account {account.hex()}")
 
@@ -301,7 +308,7 @@ class Reading:
 
 
 def sender_of(
-    parts: Parts, genesis: Genesis, now: Present, own: AccountId | None = None
+    parts: Parts, genesis: Genesis, now: GovernanceState, own: AccountId | None = None
 ) -> AccountId:
     """Return the account that must sign a change. Raises `Refused` if no single account holds all
     the required roles.

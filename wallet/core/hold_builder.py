@@ -26,7 +26,7 @@ from tallystick.network.wire.transactions import (
     Subject,
     TwoAbove,
 )
-from tallystick.wallet.core.tx_builder import Terms, check_account, envelope_of, sound
+from tallystick.wallet.core.tx_builder import Terms, check_account, envelope_of, validated
 from tallystick.wallet.errors import own_errors
 
 CLOCK_MS: Final = 60_000
@@ -62,7 +62,7 @@ def payment(
     check_account("creditor", creditor)
     if account == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
-    return sound(
+    return validated(
         Payment(
             *envelope,
             creditor=creditor,
@@ -98,7 +98,7 @@ def decide(
         )
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     check_account("creditor", creditor)
-    return sound(
+    return validated(
         Decide(
             *envelope,
             payment=payment,
@@ -141,7 +141,9 @@ def appoint(
         )
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     wanted = tuple(sorted(set(deciders)))
-    return sound(Appoint(*envelope, deciders=wanted, two_above=amounts, replaces=replaced(present)))
+    return validated(
+        Appoint(*envelope, deciders=wanted, two_above=amounts, replaces=replaced(present))
+    )
 
 
 @own_errors
@@ -171,4 +173,4 @@ def attest(
     # Using the payment's digest as the id limits a service to one attestation per payment, even if
     # it is resent.
     envelope = envelope_of(terms, account, PaymentId(payment), now_ms, valid_for_ms)
-    return sound(Attest(*envelope, subject=int(subject), value=value, basis=basis))
+    return validated(Attest(*envelope, subject=int(subject), value=value, basis=basis))

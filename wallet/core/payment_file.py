@@ -139,7 +139,7 @@ def parse(
     """
     try:
         table, header = chosen_table(content, sheet)
-        meant = _Meant(terms, account, local, payee_of or parse_account)
+        meant = _ParseContext(terms, account, local, payee_of or parse_account)
         file = _read(table, header, meant, ignored)
         if sheet:
             file = replace(file, remarks=(*file.remarks, *_shared_ids(content, table, file.lines)))
@@ -171,7 +171,7 @@ def _shared_ids(content: bytes, chosen: Table, lines: Sequence[Line]) -> Iterato
 
 
 @dataclass(frozen=True, slots=True)
-class _Meant:
+class _ParseContext:
     """The context needed to interpret a payment file's cells."""
 
     terms: Terms
@@ -180,7 +180,9 @@ class _Meant:
     payee_of: PayeeOf
 
 
-def _read(table: Table, header: Header, meant: _Meant, ignored: Collection[str]) -> PaymentFile:
+def _read(
+    table: Table, header: Header, meant: _ParseContext, ignored: Collection[str]
+) -> PaymentFile:
     """Parse a table into payments and errors. Raises `Refused` if the file is corrupt."""
     above: list[Row] = []
     rows: list[Row] = []
@@ -202,7 +204,7 @@ def _lines(
     header: Header,
     rows: Sequence[Row],
     faults: list[Fault],
-    meant: _Meant,
+    meant: _ParseContext,
 ) -> list[Line]:
     """Return the valid payments in `rows`, and append the errors of the other rows to `faults`."""
     places = header.places
@@ -289,7 +291,7 @@ class _Row:
         self.faults.append(Fault(self.row.number, name if position else "", position, sentence))
 
 
-def _line(row: _Row, meant: _Meant, sign: DecimalSign, shows_points: bool) -> Line | None:
+def _line(row: _Row, meant: _ParseContext, sign: DecimalSign, shows_points: bool) -> Line | None:
     """Parse a row into a payment, or record all of its errors and return None."""
     terms, account, local = meant.terms, meant.account, meant.local
     if not row.text("creditor") and not row.text("asset"):

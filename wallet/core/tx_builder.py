@@ -201,7 +201,7 @@ def transfer(
         amount_minor=terms.minor(amount, asset),
         settle_by_ms=settle_by_ms,
     )
-    return sound(draft)
+    return validated(draft)
 
 
 @own_errors
@@ -228,7 +228,7 @@ def issue(
         asset=asset,
         amount_minor=terms.minor(amount, asset),
     )
-    return sound(draft)
+    return validated(draft)
 
 
 @own_errors
@@ -262,7 +262,7 @@ def open_account(
         tier=tier,
         seed=seed,
     )
-    return sound(draft)
+    return validated(draft)
 
 
 @own_errors
@@ -284,7 +284,7 @@ def replace_keys(
     """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("holder", holder)
-    return sound(ReplaceKeys(*envelope, holder, account_keys(keys, threshold), threshold))
+    return validated(ReplaceKeys(*envelope, holder, account_keys(keys, threshold), threshold))
 
 
 @own_errors
@@ -307,7 +307,7 @@ def activate_spare(
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     names = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
     draft = ActivateSpare(*envelope, *names, tuple(checkpoint_keys))
-    return _without_fault(sound(draft))
+    return _without_fault(validated(draft))
 
 
 @own_errors
@@ -334,7 +334,7 @@ def change_members(
         tuple(sorted(spares, key=lambda each: each.id)),
         tuple(sorted(checkpoint_keys, key=lambda each: each.member)),
     )
-    return _without_fault(sound(draft))
+    return _without_fault(validated(draft))
 
 
 @own_errors
@@ -351,10 +351,10 @@ def change(
     hold the required role.
     """
     if valid_for_ms is None:
-        valid_for_ms = _less_than_allowed(terms)
+        valid_for_ms = _conservative_validity_ms(terms)
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     lists = parts.limits, parts.tiers, parts.assets, parts.roles
-    return _without_fault(sound(Change(*envelope, *lists)))
+    return _without_fault(validated(Change(*envelope, *lists)))
 
 
 @own_errors
@@ -379,11 +379,11 @@ def raise_level(
         )
         raise Refused(RejectReason.TOO_FEW_READY, detail)
     if valid_for_ms is None:
-        valid_for_ms = _less_than_allowed(terms)
+        valid_for_ms = _conservative_validity_ms(terms)
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     draft = RaiseLevel(*envelope, ready.level, ready.meaning, ready.ready)
     until_ms = min(draft.valid_until_ms, ready.until_ms)
-    return _without_fault(sound(msgspec.structs.replace(draft, valid_until_ms=until_ms)))
+    return _without_fault(validated(msgspec.structs.replace(draft, valid_until_ms=until_ms)))
 
 
 def _without_fault(draft: T) -> T:
@@ -436,7 +436,7 @@ def _bare(transaction: Transaction) -> Transaction:
     return msgspec.structs.replace(transaction, valid_until_ms=0, witnesses=())
 
 
-def sound(draft: T) -> T:
+def validated(draft: T) -> T:
     """Validate a transaction by encoding and decoding it. msgspec checks field limits only when
     decoding.
     """
@@ -510,7 +510,7 @@ def envelope_of(
     return terms.chain, terms.lane, account, id_, until_ms, payload_root
 
 
-def _less_than_allowed(terms: Terms) -> int:
+def _conservative_validity_ms(terms: Terms) -> int:
     """Return the default validity period for transaction types added by a protocol upgrade.
 
     It is at most half the network's maximum, because 0.2.0 nodes check it against the last block's

@@ -21,7 +21,7 @@ from tallystick.network.wire.transactions import Ready
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.wallet.errors import own_errors
 
-BRINGS: Final[Mapping[int, tuple[str, ...]]] = {
+LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
     2: (
         "AML limits, tiers of accounts, assets and roles can be changed while the network runs: `tallystick change`",
         (

@@ -92,7 +92,7 @@ TOOK_NO_ID: Final = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
 UNKNOWN_ACCOUNT_CODES: Final = frozenset({"FOREIGN_ACCOUNT", "NOT_FOUND"})
 
 
-class Asking:
+class BooksQueries:
     """Sends one wallet's account queries to the books service."""
 
     def __init__(

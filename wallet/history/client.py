@@ -11,9 +11,9 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
-from tallystick.wallet.history.books_http import Asking
+from tallystick.wallet.history.books_http import BooksQueries
 from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
-from tallystick.wallet.history.event_stream import Listening
+from tallystick.wallet.history.event_stream import BooksEventStream
 from tallystick.wallet.history.held_payments import CaseAnswer
 from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
 from tallystick.wallet.history.payees import Payees
@@ -80,7 +80,7 @@ class BooksClient:
         self._books = tuple(books)
         self._endpoints = nodes.like(self._books)
         self._nodes = Reader(nodes, checker, terms)
-        self._asking = Asking(self._endpoints, checker, terms, self._nodes)
+        self._asking = BooksQueries(self._endpoints, checker, terms, self._nodes)
         self.payees = Payees(self._endpoints)
         """The bank's payee directory, which maps names, IBANs and account numbers to ledger
         accounts.
@@ -125,7 +125,7 @@ class BooksClient:
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
-        """Return the proven outcome for an id, or None if it is unused. See `Asking.outcome`."""
+        """Return the proven outcome for an id, or None if it is unused. See `BooksQueries.outcome`."""
         return await self._asking.outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:
@@ -209,7 +209,7 @@ class BooksClient:
 
         async def begin(place: str | None) -> AsyncGenerator[Entry]:
             credentials, patience = self._endpoints.credentials, self._endpoints.patience
-            listening = Listening(self._books, credentials, patience)
+            listening = BooksEventStream(self._books, credentials, patience)
             min_height = 0
             while True:
                 found = incoming(
@@ -244,7 +244,9 @@ class BooksClient:
 
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
-        listening = Listening(self._books, self._endpoints.credentials, self._endpoints.patience)
+        listening = BooksEventStream(
+            self._books, self._endpoints.credentials, self._endpoints.patience
+        )
         async with aclosing(listening.lines(stream_path(account), after)) as lines:
             async for line in lines:
                 yield self.orders.named(entry_of(line))

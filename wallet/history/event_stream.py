@@ -28,7 +28,7 @@ LINE_EVENTS: Final = ("", "message")
 """The event types that carry a history line. Other types are treated as heartbeats."""
 
 
-class Listening:
+class BooksEventStream:
     """One event stream, with failover between instances of the books service."""
 
     def __init__(

@@ -22,7 +22,7 @@ from tallystick.wallet.history.receipt_checks import proven
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.history.event_stream import Listening
+    from tallystick.wallet.history.event_stream import BooksEventStream
     from tallystick.wallet.verification.response_checks import Checker
 
 log = logging.getLogger("tallystick.wallet")
@@ -99,7 +99,7 @@ class Incoming:
 
 
 async def incoming(
-    listening: "Listening",
+    listening: "BooksEventStream",
     checker: "Checker",
     account: "AccountId",
     after: str | None,

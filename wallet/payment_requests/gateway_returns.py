@@ -16,7 +16,7 @@ from tallystick.wallet.core.marker_transactions import note_of, return_id_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.errors import Archived, Denied, NotAccepted, NotFound, Unreachable
 from tallystick.wallet.history.entries import Entry
-from tallystick.wallet.payment_requests.request_payer import Settling
+from tallystick.wallet.payment_requests.request_payer import PayingWallet
 from tallystick.wallet.submission.used_ids import NoOutcome
 
 
@@ -29,7 +29,7 @@ class Returned(NamedTuple):
 
 
 async def returned(
-    wallet: Settling, payment: Entry, used: Iterable[ReceiptOutcome], timeout_s: float | None
+    wallet: PayingWallet, payment: Entry, used: Iterable[ReceiptOutcome], timeout_s: float | None
 ) -> Returned:
     """Return what the gateway has returned of an incoming payment, or is about to return.
 
@@ -67,7 +67,9 @@ async def returned(
     return Returned(int(found.settled_minor), int(found.pending_minor))
 
 
-async def _from_root_account(wallet: Settling, payment: Entry, id_: PaymentId) -> Returned | None:
+async def _from_root_account(
+    wallet: PayingWallet, payment: Entry, id_: PaymentId
+) -> Returned | None:
     """Return what the bank has returned from its root account; None if the token cannot tell."""
     with suppress(Denied, Archived):
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)

@@ -33,7 +33,11 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.entries import Entry, place_from
 from tallystick.wallet.payment_requests.gateway_returns import returned
-from tallystick.wallet.payment_requests.request_payer import Settling, is_reserved, outcome_under
+from tallystick.wallet.payment_requests.request_payer import (
+    PayingWallet,
+    is_reserved,
+    outcome_under,
+)
 from tallystick.wallet.reads.token_rights import reads_the_ledger
 
 PLACE: Final = re.compile("([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2})?")
@@ -51,7 +55,7 @@ NOT_PROVEN: Final = "the books service reported a payment that no receipt proves
 
 
 async def refund(
-    wallet: Settling,
+    wallet: PayingWallet,
     payment: Entry | str,
     amount: str | Decimal | None,
     name: str,
@@ -104,7 +108,7 @@ async def refund(
 
 
 async def refunded_minor(
-    wallet: Settling, payment: Entry, timeout_s: float | None
+    wallet: PayingWallet, payment: Entry, timeout_s: float | None
 ) -> tuple[int, int]:
     """Return the totals of a payment's settled refunds and of its held refunds, in minor units.
 
@@ -140,7 +144,7 @@ def _amount_minor(found: Settled | Interim) -> int:
 
 
 def _draft(
-    wallet: Settling,
+    wallet: PayingWallet,
     payer: AccountId,
     amount_minor: int,
     asset: str,
@@ -164,7 +168,7 @@ def _draft(
 
 
 async def _send(
-    wallet: Settling, draft: Transaction, timeout_s: float | None, may_wait: bool
+    wallet: PayingWallet, draft: Transaction, timeout_s: float | None, may_wait: bool
 ) -> Outcome:
     if not may_wait:
         return await wallet.send_once(draft, timeout_s)
@@ -182,7 +186,7 @@ def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
 
 
 async def _refunded(
-    wallet: Settling, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
+    wallet: PayingWallet, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
 ) -> ReceiptOutcome | None:
     """Return the outcome of the refund with this id, or None if the id is unused."""
     try:
@@ -197,7 +201,7 @@ async def _refunded(
         raise
 
 
-async def _proven(wallet: Settling, payment: Entry | str) -> Entry:
+async def _proven(wallet: PayingWallet, payment: Entry | str) -> Entry:
     """Return the payment as proven by its receipt, so that a dishonest books service cannot
     redirect the refund.
     """
@@ -214,7 +218,7 @@ async def _proven(wallet: Settling, payment: Entry | str) -> Entry:
     return true
 
 
-async def _entry_at(wallet: Settling, place: str) -> Entry:
+async def _entry_at(wallet: PayingWallet, place: str) -> Entry:
     """Return the account's entry at a position. Its receipt is verified, unless the nodes confirm
     that the token cannot read receipts.
     """
@@ -234,7 +238,7 @@ async def _entry_at(wallet: Settling, place: str) -> Entry:
     return entry
 
 
-async def _look_up(wallet: Settling, height: int, index: int) -> Entry | None:
+async def _look_up(wallet: PayingWallet, height: int, index: int) -> Entry | None:
     """Return the account's entry at a position, or None if the books service has none."""
     before = f"{height}-{index - 1}" if index else f"{max(0, height - 1)}-{INDEX_MAX}"
     try:
@@ -246,14 +250,14 @@ async def _look_up(wallet: Settling, height: int, index: int) -> Entry | None:
     return lines[0] if lines and lines[0].place == f"{height}-{index}" else None
 
 
-def _to_refund(wallet: Settling, payment: Entry) -> tuple[AccountId, int]:
+def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
     """Return the account to refund and the received amount in minor units."""
     if payment.account != wallet.account or payment.counterparty is None or not payment.received:
         raise Refused(RejectReason.BAD_FIELD, NOT_OURS)
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
 
-def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
+def _name(wallet: PayingWallet, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
     """Derive the 12-byte label for a refund's name. If the payment has a request, the label cannot
     be guessed without it.
     """
@@ -270,7 +274,7 @@ def _name(wallet: Settling, payment: Entry, name: str, request: PaymentRequest |
     return refund_label(payment.place, name, secret)
 
 
-def _part(wallet: Settling, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
+def _part(wallet: PayingWallet, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
     """Return the amount to refund in minor units. Raise `RefundTooLarge` if it exceeds the
     refundable amount.
     """

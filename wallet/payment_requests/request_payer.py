@@ -59,14 +59,16 @@ TOOK_NO_ID: Final = frozenset(
 )
 """Rejection reasons that do not consume the transaction's id."""
 
-NOBODY_KNOWS: Final = "Nothing was sent: no reachable server can tell whether this was already paid"
-NOBODY_KNOWS_HINT: Final = (
+HISTORY_UNAVAILABLE: Final = (
+    "Nothing was sent: no reachable server can tell whether this was already paid"
+)
+HISTORY_UNAVAILABLE_HINT: Final = (
     "The nodes have pruned the blocks from that period. Add a books service to network.json, "
     "or contact your bank."
 )
 
 
-class Settling(Protocol):
+class PayingWallet(Protocol):
     """The part of the `Wallet` interface that paying and refunding requests requires."""
 
     terms: tx_builder.Terms
@@ -96,7 +98,7 @@ class Settling(Protocol):
 
 
 async def pay_request(
-    wallet: Settling,
+    wallet: PayingWallet,
     request: PaymentRequest | str,
     amount: str | Decimal | None,
     id_: PaymentId | str | None,
@@ -137,7 +139,10 @@ async def pay_request(
 
 
 async def confirm_unless_paid(
-    wallet: Settling, asked: PaymentRequest, id_: PaymentId | str | None, timeout_s: float | None
+    wallet: PayingWallet,
+    asked: PaymentRequest,
+    id_: PaymentId | str | None,
+    timeout_s: float | None,
 ) -> Settled | None:
     """Verify a payment request, and return None if it may be paid.
 
@@ -163,7 +168,7 @@ async def confirm_unless_paid(
 
 
 async def _attempt(
-    wallet: Settling,
+    wallet: PayingWallet,
     asked: PaymentRequest,
     minor: int,
     attempt: PaymentId,
@@ -210,7 +215,12 @@ async def _attempt(
 
 
 def _payment(
-    wallet: Settling, asked: PaymentRequest, minor: int, id_: PaymentId, now_ms: int, may_wait: bool
+    wallet: PayingWallet,
+    asked: PaymentRequest,
+    minor: int,
+    id_: PaymentId,
+    now_ms: int,
+    may_wait: bool,
 ) -> Transaction:
     """Build the unsigned payment for a request. It cannot settle after the request expires."""
     terms, amount = wallet.terms, wallet.terms.text(minor, asked.asset)
@@ -240,7 +250,7 @@ def _payment(
 
 
 async def done_under(
-    wallet: Settling, id_: PaymentId, timeout_s: float | None
+    wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
     """Like `outcome_under`, but raise `Held` while the payment is held."""
     found = await outcome_under(wallet, id_, timeout_s)
@@ -250,7 +260,7 @@ async def done_under(
 
 
 async def outcome_under(
-    wallet: Settling, id_: PaymentId, timeout_s: float | None
+    wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> ReceiptOutcome | None:
     """Return the outcome under one of the account's ids, marked as earlier; None if it is unused.
 
@@ -263,11 +273,11 @@ async def outcome_under(
     if isinstance(found, NoOutcome):
         if found.ever:
             return None
-        raise Unreachable(NOBODY_KNOWS, hint=NOBODY_KNOWS_HINT)
+        raise Unreachable(HISTORY_UNAVAILABLE, hint=HISTORY_UNAVAILABLE_HINT)
     return before(found)
 
 
-def is_reserved(wallet: Settling, since_ms: int, now_ms: int) -> bool:
+def is_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
     """Return whether every id used since `since_ms` stays reserved for as long as a transaction
     signed now can be ordered.
 

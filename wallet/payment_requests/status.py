@@ -16,7 +16,7 @@ from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdic
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.payment_requests.refunds import refunded_minor
-from tallystick.wallet.payment_requests.request_payer import Settling
+from tallystick.wallet.payment_requests.request_payer import PayingWallet
 
 LOOKUPS_MAX: Final = 16
 """Maximum number of payments whose refunds are looked up concurrently."""
@@ -90,7 +90,7 @@ class RequestStatus:
 
 
 async def request_status(
-    wallet: Settling, request: PaymentRequest, receipts: bool, timeout_s: float | None
+    wallet: PayingWallet, request: PaymentRequest, receipts: bool, timeout_s: float | None
 ) -> RequestStatus:
     """Implement `Wallet.request_status`."""
     found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
@@ -113,7 +113,7 @@ async def request_status(
 
 
 def _status(
-    wallet: Settling,
+    wallet: PayingWallet,
     request: PaymentRequest,
     found: RequestPayments,
     payments: Sequence[RequestPayment],
@@ -149,5 +149,5 @@ def _status(
     )
 
 
-def _amount(wallet: Settling, minor: int, asset: str) -> Decimal:
+def _amount(wallet: PayingWallet, minor: int, asset: str) -> Decimal:
     return Decimal(wallet.terms.text(minor, asset))

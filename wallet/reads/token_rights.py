@@ -11,7 +11,7 @@ from tallystick.network.proofs.state_records import key_of
 from tallystick.wallet.errors import Denied, NotFound, Unreachable, Untrusted
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import problem_of
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 
@@ -29,7 +29,7 @@ async def reads_the_ledger(endpoints: Endpoints, checker: Checker) -> bool:
                 return True
             if isinstance(problem_of(answer), Denied | NotFound):
                 refused.add(answer.key)
-    if Voices(checker, endpoints).suffice(refused):
+    if ResponseQuorum(checker, endpoints).suffice(refused):
         return False
     raise Unreachable(
         "The books service returned no receipt, and too few nodes responded to confirm "

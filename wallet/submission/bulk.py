@@ -1,7 +1,7 @@
 """Submits many signed transactions in chunks, spread over all nodes, until each has an outcome.
 
 If a node does not accept, finalize or prove a transaction, the same bytes go to another node.
-Transactions that remain after the bulk rounds are submitted individually by `Retrying`.
+Transactions that remain after the bulk rounds are submitted individually by `RetryingSubmission`.
 """
 
 import asyncio
@@ -19,7 +19,12 @@ from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Interim, is_final
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, Untrusted, WalletError
-from tallystick.wallet.submission.retry import ATTEMPT_MS_MAX, Retrying, Tracker, told_of_before
+from tallystick.wallet.submission.retry import (
+    ATTEMPT_MS_MAX,
+    RetryingSubmission,
+    SubmissionTracker,
+    marked_if_earlier,
+)
 from tallystick.wallet.transport.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.request_ids import marked, request_id
 from tallystick.wallet.transport.responses import BulkAnswer, BulkResult, read_bulk
@@ -39,10 +44,10 @@ CHUNK_BYTES: Final = 2 * 1024 * 1024
 WORKERS_PER_NODE: Final = 2
 """Concurrent requests per node. One waits for its block while the node validates the next."""
 
-FRUITLESS_ROUNDS: Final = 6
+ROUNDS_WITHOUT_OUTCOME_MAX: Final = 6
 """After this many rounds without an outcome, a chunk's transactions are submitted individually."""
 
-PURSUITS: Final = 16
+SINGLE_SUBMISSIONS_MAX: Final = 16
 """Maximum number of concurrent individual submissions."""
 
 _FINAL, _REFUSED, _WAIT_FINAL = 3, 0, 3
@@ -56,7 +61,7 @@ class _Chunk:
     """Rounds without any outcome, not counting those in which the node was only at capacity."""
 
 
-class Bulk:
+class BulkSubmission:
     """The state of one `Wallet.submit_many` call."""
 
     def __init__(
@@ -85,7 +90,7 @@ class Bulk:
         self._height_before = height_before
         self._wait = wait
         self._began_s = time.monotonic()
-        self._trackers = [Tracker(checker, endpoints, each) for each in signed]
+        self._trackers = [SubmissionTracker(checker, endpoints, each) for each in signed]
         for position in sent_before:
             self._trackers[position].sent = True
         self._ends: list[FinalOutcome | WalletError | None] = [None] * len(signed)
@@ -103,7 +108,7 @@ class Bulk:
         async with asyncio.TaskGroup() as group:
             for number in range(workers):
                 group.create_task(self._work(number))
-        gate = asyncio.Semaphore(PURSUITS)
+        gate = asyncio.Semaphore(SINGLE_SUBMISSIONS_MAX)
         async with asyncio.TaskGroup() as group:
             for position in self._rest:
                 group.create_task(self._pursue(position, gate))
@@ -137,7 +142,11 @@ class Bulk:
                 self._progress(sum(end is not None for end in self._ends))
             if not chunk.positions:
                 continue
-            if chunk.fruitless >= FRUITLESS_ROUNDS or self._over() or self._past_deadline(chunk):
+            if (
+                chunk.fruitless >= ROUNDS_WITHOUT_OUTCOME_MAX
+                or self._over()
+                or self._past_deadline(chunk)
+            ):
                 self._rest.extend(chunk.positions)
             else:
                 self._queue.append(chunk)
@@ -276,7 +285,7 @@ class Bulk:
         bundle, item = found
         outcome = self._checker.bundle_item(endpoint.name, bundle, item, self._signed[position])
         if is_final(outcome):
-            self._end(position, told_of_before(outcome, self._height_before))
+            self._end(position, marked_if_earlier(outcome, self._height_before))
         elif isinstance(outcome, Interim) and self._wait == "ordered":
             self._end(position, Held(outcome))
 
@@ -294,7 +303,7 @@ class Bulk:
             if self._give_up_s is not None:
                 left_s = max(0.0, self._give_up_s - (time.monotonic() - self._began_s))
             signed, sent = self._signed[position], self._trackers[position].sent
-            retrying = Retrying(
+            retrying = RetryingSubmission(
                 self._endpoints,
                 self._checker,
                 signed,

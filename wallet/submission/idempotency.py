@@ -46,7 +46,7 @@ TAKER_HINT: Final = (
 )
 
 
-class Earlier:
+class IdempotencyCheck:
     """Looks up earlier payments with the same idempotency key, for one wallet."""
 
     def __init__(self, reader: Reader, checker: Checker, used: UsedIds) -> None:

@@ -4,7 +4,7 @@ Once the expiry window of its deadline has closed, exactly one of the two exists
 so one honest node is sufficient. Until then, nodes may return "not found" for both. The caller must
 still have the transaction itself.
 
-`Checker` verifies the proofs, and `Retrying` submits transactions.
+`Checker` verifies the proofs, and `RetryingSubmission` submits transactions.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from tallystick.wallet.transport.responses import Ordered, read_json
 from tallystick.wallet.verification.response_checks import Checker
 
 
-class Resolving:
+class OutcomePoller:
     """Polls for one transaction's final outcome for `timeout_s` seconds, or indefinitely if that is
     None.
     """

@@ -3,7 +3,7 @@ is known.
 
 A node that is unresponsive, overloaded or untrustworthy is skipped. A refusal counts once f+1
 validators have returned one, because at least one of them is honest. After its deadline, a
-transaction is reported as expired only with evidence. `Checker` verifies the evidence, and `Bulk`
+transaction is reported as expired only with evidence. `Checker` verifies the evidence, and `BulkSubmission`
 submits many transactions at a time.
 """
 
@@ -50,7 +50,7 @@ from tallystick.wallet.transport.responses import (
     SubmitResult,
     read_json,
 )
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
@@ -77,7 +77,7 @@ account's new keys yet.
 """
 
 
-class Tracker:
+class SubmissionTracker:
     """Accumulates the nodes' responses about one transaction during submission."""
 
     def __init__(self, checker: Checker, endpoints: Endpoints, signed: Signed) -> None:
@@ -95,7 +95,7 @@ class Tracker:
         review.
         """
         self._refusals: dict[bytes, NotAccepted | Denied] = {}
-        self._voices = Voices(checker, endpoints)
+        self._voices = ResponseQuorum(checker, endpoints)
 
     @property
     def doubted(self) -> bool:
@@ -140,7 +140,7 @@ class Tracker:
         return Unreachable(f"No node could be reached: {why}")
 
 
-class Retrying:
+class RetryingSubmission:
     """Submits one transaction, with retries, until its outcome is known.
 
     Args:
@@ -171,7 +171,7 @@ class Retrying:
         self._now_ms = now_ms
         self._began_s = time.monotonic()
         self._give_up_s = give_up_s
-        self._tracker = Tracker(checker, endpoints, signed)
+        self._tracker = SubmissionTracker(checker, endpoints, signed)
         self._tracker.sent = sent_before
         self._height_before = height_before
         self._fresh = fresh
@@ -198,7 +198,7 @@ class Retrying:
             if found is None:
                 raise refusal.of_this_request() from None
             outcome = found
-        return told_of_before(outcome, self._height_before)
+        return marked_if_earlier(outcome, self._height_before)
 
     async def _until_known(self) -> Outcome:
         patience = self._endpoints.patience
@@ -370,7 +370,7 @@ class Retrying:
             )
 
 
-def told_of_before(outcome: T, height_before: int) -> T:
+def marked_if_earlier(outcome: T, height_before: int) -> T:
     """Mark the outcome as a repeat if its block predates the current call."""
     height = outcome.height if isinstance(outcome, Proven) else None
     return outcome if height is None or height > height_before else before(outcome)

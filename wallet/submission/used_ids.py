@@ -32,17 +32,17 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import read_json
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 if TYPE_CHECKING:
     from tallystick.wallet.history.client import BooksClient
     from tallystick.wallet.reads.node_reader import Reader
 
-COMPANY_S: Final = 0.3
+HEDGE_AFTER_S: Final = 0.3
 """Seconds to wait for a node before also querying the next one."""
 
-CANNOT_TELL_S: Final = 60.0
+SKIP_NODES_S: Final = 60.0
 """Seconds to skip the nodes after they reported pruned blocks or denied the token."""
 
 RECENT_S: Final = 600.0
@@ -142,7 +142,7 @@ class UsedIds:
         if self._books.known and time.monotonic() < self._pruned_until_s:
             with suppress(Unreachable):
                 return await self._ask_books(account, id_)
-        members = _Members(self._endpoints, self._checker, account, id_)
+        members = _ValidatorLookup(self._endpoints, self._checker, account, id_)
         found = await members.ask()
         if found is not None:
             return found
@@ -155,11 +155,11 @@ class UsedIds:
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
             with suppress(Unreachable):
                 return await self._ask_books(account, id_)
-        self._denied_until_s = time.monotonic() + CANNOT_TELL_S
+        self._denied_until_s = time.monotonic() + SKIP_NODES_S
         return NoOutcome(Word.LEDGER)
 
     async def _after_pruning(
-        self, members: "_Members", account: AccountId, id_: PaymentId
+        self, members: "_ValidatorLookup", account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
         """Look up an id in the books service after nodes reported pruned blocks. Raise `Archived`
         if validators report it as used and no receipt is available.
@@ -171,7 +171,7 @@ class UsedIds:
                 raise Unreachable(members.silence or "too few validators responded")
             return NoOutcome(Word.LEDGER)
         if not members.used:
-            self._pruned_until_s = time.monotonic() + CANNOT_TELL_S
+            self._pruned_until_s = time.monotonic() + SKIP_NODES_S
         found = await self._ask_books(account, id_)
         if isinstance(found, NoOutcome) and members.remember:
             raise Archived(members.used)
@@ -204,7 +204,7 @@ class UsedIds:
         return max(self._height, self._checker.height)
 
 
-class _Members:
+class _ValidatorLookup:
     """One round of id lookups on the nodes. It queries f+1 concurrently, and replaces any that
     cannot answer.
     """
@@ -216,7 +216,7 @@ class _Members:
         self._checker = checker
         self._account = account
         self._id = id_
-        self._voices = Voices(checker, endpoints)
+        self._voices = ResponseQuorum(checker, endpoints)
         self._never: set[bytes] = set()
         """TLS keys of the nodes that have the full history and report no outcome."""
         self._denying: set[bytes] = set()
@@ -260,7 +260,7 @@ class _Members:
                     under_way.add(asyncio.create_task(self._one(left.pop(0))))
                 done, under_way = await asyncio.wait(
                     under_way,
-                    timeout=COMPANY_S if left else None,
+                    timeout=HEDGE_AFTER_S if left else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 at_once += not done

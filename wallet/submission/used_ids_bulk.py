@@ -18,7 +18,7 @@ from tallystick.wallet.core.signed_transaction import unseal
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import HexText, read_json
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 IDS_MAX: Final = 2_048
@@ -110,7 +110,7 @@ async def _used(
     """Return the union of the ids that f+1 validators report as used, or None if too few
     respond.
     """
-    voices, told, used = Voices(checker, endpoints), set[bytes](), set[bytes]()
+    voices, told, used = ResponseQuorum(checker, endpoints), set[bytes](), set[bytes]()
     for endpoint in _ways(endpoints):
         with suppress(Silent, WalletError):
             answer = await _ask(endpoints, endpoint, account, ids)

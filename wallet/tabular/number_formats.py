@@ -55,7 +55,7 @@ _SEPARATORS: Final = " \u00a0\u202f'’"
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class DisplayedNumber:
     """The displayed form of a numeric cell."""
 
     text: str
@@ -82,23 +82,23 @@ class _Section:
     """False for fractions, scientific notation, and digits interleaved with other text."""
 
 
-def shown(value: Decimal, code: str) -> Shown:
+def shown(value: Decimal, code: str) -> DisplayedNumber:
     """Return how a cell with the format `code` displays `value`."""
     value = _ROUNDED.plus(value)
     section = _section_for(value, _sections(code))
     if section is None:
-        return Shown("", None)
+        return DisplayedNumber("", None)
     if section.is_general:
         text, number = _general(value)
     elif not section.is_plain:
-        return Shown(f"{value:f} in the format {code}", None)
+        return DisplayedNumber(f"{value:f} in the format {code}", None)
     elif not section.places.strip(",."):
-        return Shown(section.before + section.after, None)
+        return DisplayedNumber(section.before + section.after, None)
     else:
         number = _in_places(value, section)
         text = f"{number:f}"
     beside = " ".join(filter(None, (section.before.strip(), section.after.strip())))
-    return Shown(f"{section.before}{text}{section.after}".strip(), number, beside)
+    return DisplayedNumber(f"{section.before}{text}{section.after}".strip(), number, beside)
 
 
 def is_date(code: str) -> bool:

@@ -13,7 +13,7 @@ from decimal import ROUND_HALF_UP, Decimal, InvalidOperation
 from typing import Final
 from zipfile import ZipFile
 
-from tallystick.wallet.tabular.number_formats import Shown
+from tallystick.wallet.tabular.number_formats import DisplayedNumber
 from tallystick.wallet.tabular.rows import Kind, Number, Row
 from tallystick.wallet.tabular.xlsx_reader import COLUMNS_MAX
 from tallystick.wallet.tabular.zip_parts import BROKEN, no_workbook, read
@@ -25,7 +25,7 @@ ROWS_MAX: Final = 2**20
 """Maximum number of rows in a sheet."""
 
 _HIDDEN: Final = ("collapse", "filter")
-_ASIDE: Final = (
+_NON_CELL_ELEMENTS: Final = (
     "annotation",
     "tracked-changes",
     "shapes",
@@ -86,7 +86,7 @@ class _Sheets:
         """The default cell style of each column that is read."""
 
     def start(self, name: str, said: Mapping[str, str]) -> None:
-        if name in _ASIDE or self._aside:
+        if name in _NON_CELL_ELEMENTS or self._aside:
             self._aside += 1
         elif name in ("style", "default-style"):
             self._style = _Style(said.get("parent-style-name", ""))
@@ -270,7 +270,7 @@ def _number(value: str, text: str) -> tuple[str, Kind | None, Number | None]:
     return digits, Kind.NUMBER if is_same else Kind.FORMATTED, number
 
 
-def _seen(held: Decimal, text: str) -> Shown:
+def _seen(held: Decimal, text: str) -> DisplayedNumber:
     """Parse a cell's displayed text as a number.
 
     The stored value determines whether the last separator is a decimal or a thousands separator. If
@@ -278,7 +278,7 @@ def _seen(held: Decimal, text: str) -> Shown:
     """
     written = _WRITTEN.fullmatch(text)
     if written is None:
-        return Shown(text, None)
+        return DisplayedNumber(text, None)
     digits = re.sub(r"[\s'’]", "", written[2])
     mark = max(digits.rfind("."), digits.rfind(","))
     whole = re.sub("[.,]", "", digits)
@@ -287,7 +287,7 @@ def _seen(held: Decimal, text: str) -> Shown:
         readings.insert(0, Decimal(f"{re.sub('[.,]', '', digits[:mark])}.{digits[mark + 1 :]}"))
     fitting = (each for each in readings if _rounded(held, each) == each)
     beside = " ".join(filter(None, (written[1].strip(), written[3].strip())))
-    return Shown(text, next(fitting, readings[0]), beside)
+    return DisplayedNumber(text, next(fitting, readings[0]), beside)
 
 
 def _rounded(held: Decimal, like: Decimal) -> Decimal:

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Final, Protocol
 
 from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS
-from tallystick.wallet.tabular.number_formats import Shown, shown
+from tallystick.wallet.tabular.number_formats import DisplayedNumber, shown
 
 
 class Kind(Enum):
@@ -31,11 +31,11 @@ class Number:
     held: Decimal
     code: str = ""
     """The cell's number format code."""
-    seen: Shown | None = None
+    seen: DisplayedNumber | None = None
     """The displayed form, if the file stores it."""
 
     @property
-    def shown(self) -> Shown:
+    def shown(self) -> DisplayedNumber:
         """The number as the spreadsheet displays it."""
         return self.seen or shown(self.held, self.code)
 

@@ -33,15 +33,15 @@ _CREATED: Final = datetime(1980, 1, 1, tzinfo=UTC)
 """A fixed creation date, so that the output does not depend on the clock."""
 
 
-def guarded(text: str) -> str:
+def escape_formulas(text: str) -> str:
     """Escape text for CSV by inserting an apostrophe wherever a spreadsheet could start a formula,
     under any column separator.
     """
     return _RUNS.sub(r"\1'", text)
 
 
-def unguarded(text: str) -> str:
-    """Remove the apostrophes that `guarded` inserted."""
+def unescape_formulas(text: str) -> str:
+    """Remove the apostrophes that `escape_formulas` inserted."""
     return _GUARDED.sub(r"\1", text)
 
 

@@ -45,7 +45,7 @@ BROKEN: Final = (
 """Exceptions that the standard library raises for corrupt, encrypted or unsupported files."""
 
 
-class Hearer(Protocol):
+class XmlHandler(Protocol):
     """SAX-style handler for the XML events of a workbook part. Namespaces are stripped from element
     and attribute names.
     """
@@ -102,7 +102,7 @@ def no_workbook() -> Refused:
     )
 
 
-def read(packed: ZipFile, part: str, hearer: Hearer) -> Iterator[None]:
+def read(packed: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
     """Parse an XML part and pass its events to `hearer`, yielding after each chunk."""
     depth = count = 0
 
@@ -138,7 +138,7 @@ def read(packed: ZipFile, part: str, hearer: Hearer) -> Iterator[None]:
     parser.Parse(b"", True)
 
 
-class _Ended:
+class _ElementCollector:
     """XML event handler that collects completed elements, except those inside an extension list
     (`extLst`).
 
@@ -168,7 +168,7 @@ def elements(packed: ZipFile, part: str) -> Iterator[tuple[str, Mapping[str, str
     """Yield the name, attributes and direct text of each element in an XML part, in the order of
     the closing tags.
     """
-    hearer = _Ended()
+    hearer = _ElementCollector()
     for _ in read(packed, part, hearer):
         yield from hearer.ended
         hearer.ended.clear()

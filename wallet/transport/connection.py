@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Any, Generic, Protocol, TypeVar
 
 
-class Greeting(Protocol):
+class NetworkProbe(Protocol):
     """An object that can check which network the nodes belong to, such as `Reader`."""
 
     async def greet(self) -> None: ...
@@ -17,7 +17,7 @@ class Connectable(Protocol):
     """The part of the wallet interface that `Connecting` requires."""
 
     @property
-    def reader(self) -> Greeting: ...
+    def reader(self) -> NetworkProbe: ...
     async def close(self) -> None: ...
 
 

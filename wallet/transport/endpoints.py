@@ -5,7 +5,7 @@ false data moves to the end, with exponential backoff. A node that is much slowe
 is ranked lower and probed occasionally. A failed request reports whether its bytes may have reached
 the node, because the payment may then still settle.
 
-`Retrying` decides when a payment moves to another node, and `Checker` verifies the responses.
+`RetryingSubmission` decides when a payment moves to another node, and `Checker` verifies the responses.
 """
 
 import asyncio
@@ -35,12 +35,12 @@ CONNECTIONS_PER_NODE = 32
 next node on timeout.
 """
 
-WAYS_MAX = 4
+ENDPOINTS_PER_BALANCER_MAX = 4
 """Maximum number of endpoints that represent one load balancer. The wallet tries the next of them
 if the node behind one fails or refuses.
 """
 
-CALLS_WITHOUT_CROWD = 4
+BASE_CONCURRENCY = 4
 """Concurrent requests per node that the base timeout allows for. With n times as many requests, the
 timeout is n times as long.
 """
@@ -50,11 +50,11 @@ READ = "read"
 BULK = "bulk"
 """Request type for a chunk of a bulk submission."""
 
-ALIKE = {BULK: (4.0, 1.0)}
+SLOW_THRESHOLDS = {BULK: (4.0, 1.0)}
 """Slowness thresholds by request type, as (factor, seconds). A node is slow if its latency exceeds
 factor * fastest + seconds.
 """
-ALIKE_USUALLY = (2.0, 0.2)
+SLOW_THRESHOLD_DEFAULT = (2.0, 0.2)
 
 TRY_AGAIN_S = 60.0
 """Seconds after which one request probes a slow node to see whether it has recovered."""
@@ -290,7 +290,7 @@ class Endpoints:
                 self.patience.attempt_s, slow_s
             )  # Probing a slow node delays only one payment.
         # Concurrent payments take longer, and resending them all to other nodes would add load.
-        crowd = max(1.0, endpoint.calls / CALLS_WITHOUT_CROWD)
+        crowd = max(1.0, endpoint.calls / BASE_CONCURRENCY)
         first_s = max(self.patience.first_s * crowd, 4 * (usual_s or 0.0))
         doubled: float = first_s * 2 ** min(asked, 16)
         return min(self.patience.attempt_s, doubled)
@@ -316,7 +316,7 @@ class Endpoints:
     def _slow_s(self, endpoints: Sequence[Endpoint], work: str) -> float:
         """Return the latency in seconds above which a node counts as slow."""
         quickest_s = self._quickest_s(endpoints, work)
-        times, more_s = ALIKE.get(work, ALIKE_USUALLY)
+        times, more_s = SLOW_THRESHOLDS.get(work, SLOW_THRESHOLD_DEFAULT)
         return math.inf if quickest_s is None else times * quickest_s + more_s
 
     @staticmethod
@@ -445,9 +445,9 @@ class Endpoints:
         from tallystick.wallet.transport.http import (
             body_of,
             count_in,
+            describe_connection_error,
             key_of,
             seconds_in,
-            silence_of,
         )
 
         if self.closed:
@@ -481,9 +481,11 @@ class Endpoints:
                     key,
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            raise Silent(endpoint.name, silence_of(error), sent=False) from None
+            raise Silent(endpoint.name, describe_connection_error(error), sent=False) from None
         except (aiohttp.ClientError, TimeoutError, ConnectionError, ValueError) as error:
-            raise Silent(endpoint.name, silence_of(error), sent=body is not None) from None
+            raise Silent(
+                endpoint.name, describe_connection_error(error), sent=body is not None
+            ) from None
 
     async def close(self) -> None:
         """Close all connections, and set `closed` so that calls in progress stop."""
@@ -514,7 +516,7 @@ class Endpoints:
 
 
 def _ways(entry: EndpointEntry) -> int:
-    return min(WAYS_MAX, len(entry.behind)) if isinstance(entry, Balancer) else 1
+    return min(ENDPOINTS_PER_BALANCER_MAX, len(entry.behind)) if isinstance(entry, Balancer) else 1
 
 
 async def _hang_up(endpoint: Endpoint) -> None:

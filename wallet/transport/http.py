@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from aiohttp.connector import Connection
 
 
-class Answered(aiohttp.ClientResponse):
+class PinnedResponse(aiohttp.ClientResponse):
     """An aiohttp response that records the hash of the server's TLS key."""
 
     key_hash = b""
@@ -46,7 +46,7 @@ def open_session() -> aiohttp.ClientSession:
         headers={"Accept": "application/json, application/problem+json"},
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,
-        response_class=Answered,
+        response_class=PinnedResponse,
     )
 
 
@@ -64,10 +64,10 @@ async def body_of(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | N
 
 def key_of(response: aiohttp.ClientResponse) -> bytes:
     """Return the hash of the server's TLS key, or empty bytes if it is unknown."""
-    return response.key_hash if isinstance(response, Answered) else b""
+    return response.key_hash if isinstance(response, PinnedResponse) else b""
 
 
-def silence_of(error: BaseException) -> str:
+def describe_connection_error(error: BaseException) -> str:
     """Return a short description of why a request got no response."""
     cause: Any = getattr(error, "os_error", None) or error
     if isinstance(cause, ssl.SSLError):  # Without an errno, str() of this error is a tuple.

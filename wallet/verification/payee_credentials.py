@@ -26,15 +26,15 @@ from tallystick.wallet.core.payee_credential import (
 from tallystick.wallet.errors import Denied, Unreachable, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import HexText, read_json
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
-REMEMBERED_MS: Final = 60_000
+ROOT_KEY_CACHE_MS: Final = 60_000
 """Cache lifetime for a bank's keys. A wallet may accept the old keys for this long after the bank
 replaces them.
 """
 
-Remembered = dict[int, tuple[int, RootKeys]]
+RootKeyCache = dict[int, tuple[int, RootKeys]]
 """Maps a bank's id to the time of the query and the keys that it returned."""
 
 
@@ -53,7 +53,7 @@ class Badges:
         self._checker = checker
         self._digester = digester
         self._now_ms = now_ms
-        self.remembered: Remembered = {}
+        self.remembered: RootKeyCache = {}
         """The key cache. Wallets of the same network may share it."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locks: dict[int, asyncio.Lock] = {}
@@ -93,7 +93,7 @@ class Badges:
         if badge.bank not in self.remembered:
             return False
         asked_ms, keys = self.remembered[badge.bank]
-        is_recent = 0 <= self._now_ms() - asked_ms < REMEMBERED_MS
+        is_recent = 0 <= self._now_ms() - asked_ms < ROOT_KEY_CACHE_MS
         return is_recent and is_signed(badge, keys, self._digester)
 
     def _lock(self, bank: int) -> asyncio.Lock:
@@ -105,7 +105,7 @@ class Badges:
     async def _keys_of(self, bank: ParticipantEntry, until_s: float) -> RootKeys:
         """Return the bank's keys, retrying until `until_s` on the monotonic clock."""
         patience = self._endpoints.patience
-        question, pause_s = _Question(self._endpoints, self._checker, bank), patience.pause_s
+        question, pause_s = _RootKeyQuery(self._endpoints, self._checker, bank), patience.pause_s
         while (keys := await question.ask()) is None:
             if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
                 raise _unreachable(bank, question.silence)
@@ -121,13 +121,13 @@ def _unreachable(bank: ParticipantEntry, why: str) -> Unreachable:
     )
 
 
-class _Question:
+class _RootKeyQuery:
     """Queries all nodes for one bank's keys, and records each response by the node's TLS key."""
 
     def __init__(self, endpoints: Endpoints, checker: Checker, bank: ParticipantEntry) -> None:
         self._endpoints = endpoints
         self._bank = bank
-        self._voices = Voices(checker, endpoints)
+        self._voices = ResponseQuorum(checker, endpoints)
         self._said: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
         self._too_old: set[bytes] = set()
         self._denials: dict[bytes, Denied] = {}

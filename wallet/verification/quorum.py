@@ -8,7 +8,7 @@ from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.verification.response_checks import Checker
 
 
-class Voices:
+class ResponseQuorum:
     """Counts responses by validator TLS key, so that a validator with two addresses counts once and
     a load balancer does not count.
     """

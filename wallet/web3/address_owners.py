@@ -21,7 +21,7 @@ from tallystick.network.ethereum.hex_encoding import data
 from tallystick.wallet.errors import Denied, NotFound, Untrusted, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
 from tallystick.wallet.transport.responses import read_json
-from tallystick.wallet.verification.quorum import Voices
+from tallystick.wallet.verification.quorum import ResponseQuorum
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -37,7 +37,7 @@ class AddressAnswer(msgspec.Struct, frozen=True):
     fits: bool
 
 
-class Owners:
+class AddressVerifier:
     """Verifies and caches the mapping from Ethereum addresses to accounts, for one wallet."""
 
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
@@ -69,7 +69,7 @@ class Owners:
         """Return whether the nodes confirm that the address belongs to the account."""
         if account == address or (account, address) in self._known:
             return True
-        said = _Said()
+        said = _AddressResponses()
         loop = asyncio.get_running_loop()
         until_s, opened = loop.time() + AGAIN_S, ""
         while True:
@@ -84,13 +84,15 @@ class Owners:
 
     async def exists(self, account: bytes) -> bool:
         """Return whether an account with this id exists."""
-        return await self._confirmed(account, account, "", _Said())
+        return await self._confirmed(account, account, "", _AddressResponses())
 
-    async def _confirmed(self, account: bytes, address: bytes, opened: str, said: "_Said") -> bool:
+    async def _confirmed(
+        self, account: bytes, address: bytes, opened: str, said: "_AddressResponses"
+    ) -> bool:
         """Query f+1 nodes, then the rest if needed, and return whether enough of them confirm the
         address or cannot check it.
         """
-        voices = Voices(self._wallet.checker, self._wallet.endpoints)
+        voices = ResponseQuorum(self._wallet.checker, self._wallet.endpoints)
         path = f"/v1/accounts/{account.hex()}/addresses/{address.hex()}"
         nodes = self._wallet.endpoints.ordered()
         for some in (nodes[: voices.needed], nodes[voices.needed :]):
@@ -114,7 +116,9 @@ class Owners:
             return ""
         return f"?opened={place}" if isinstance(place, str) else ""
 
-    async def _ask(self, endpoint: Endpoint, path: str, opened: str, said: "_Said") -> None:
+    async def _ask(
+        self, endpoint: Endpoint, path: str, opened: str, said: "_AddressResponses"
+    ) -> None:
         """Query one node about an address and record its response in `said`."""
         try:
             async with self._wallet.endpoints.anew(endpoint) as way:
@@ -131,7 +135,7 @@ class Owners:
 
 
 @dataclass(slots=True)
-class _Said:
+class _AddressResponses:
     """The nodes' responses about an address, grouped by TLS key."""
 
     yes: set[bytes] = field(default_factory=set)

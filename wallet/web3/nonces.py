@@ -21,7 +21,7 @@ RANDOM_BITS: Final = 22
 """Random bits in a nonce. With a millisecond timestamp in front, the nonce is below 2**63 and fits
 a database integer.
 """
-APART: Final = 1_024
+NONCE_GAP: Final = 1_024
 """Minimum gap between the nonces of one process, so that a caller can increment its nonce without
 reaching another caller's.
 """
@@ -29,10 +29,10 @@ _lock: Final = threading.Lock()
 _last = 0
 
 
-def new_number(now_ms: Callable[[], int] = unix_ms) -> int:
+def new_nonce(now_ms: Callable[[], int] = unix_ms) -> int:
     """Return a unique nonce that is larger than any that this process has returned before."""
     global _last  # noqa: PLW0603  # all providers of a process share it
     drawn = (now_ms() << RANDOM_BITS) + secrets.randbelow(1 << RANDOM_BITS)
     with _lock:
-        _last = max(drawn, _last + APART)
+        _last = max(drawn, _last + NONCE_GAP)
         return _last

@@ -42,9 +42,9 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
-from tallystick.wallet.web3.address_owners import Owners
+from tallystick.wallet.web3.address_owners import AddressVerifier
 from tallystick.wallet.web3.books_rpc import EthereumBooks
-from tallystick.wallet.web3.nonces import new_number
+from tallystick.wallet.web3.nonces import new_nonce
 from tallystick.wallet.web3.payments import Payments
 from tallystick.wallet.web3.verified_reads import ProvenReads
 
@@ -122,7 +122,7 @@ class Session:
         self._endpoints = endpoints
         height = partial(self._wallet.reader.height, HEIGHT_S)
         self._books = EthereumBooks(endpoints, self._wallet.checker, height)
-        self._owners = Owners(self._wallet, self._books)
+        self._owners = AddressVerifier(self._wallet, self._books)
         self._proven = ProvenReads(self._wallet, self._books, self._owners, self.assets)
         self._payments = Payments(self._wallet, self.assets)
         self._filters = Filters()
@@ -295,7 +295,7 @@ class Session:
         if len(params) > 1 and params[1] not in _NOW:
             return await self._books.ask("eth_getTransactionCount", params)
         data_from(params[0] if params else None, "The address", 20)
-        return quantity(new_number())
+        return quantity(new_nonce())
 
     async def _estimate(self, params: Sequence[Any]) -> Any:
         """Handle `eth_estimateGas`, which fails with the reason if the payment would be

@@ -2,7 +2,7 @@
 blocks.
 
 Each result is rebuilt from the payment's verified receipt, with the same functions that the books
-service uses. The service supplies only the positions and the addresses, which `Owners` verifies.
+service uses. The service supplies only the positions and the addresses, which `AddressVerifier` verifies.
 Omissions can be detected only with a proven statement. A token that cannot read receipts, such as
 one bound to specific accounts, gets the results unverified.
 """
@@ -38,7 +38,7 @@ from tallystick.wallet.web3.receipt_lookup import Place, Proofs
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import ReceiptOutcome
-    from tallystick.wallet.web3.address_owners import Owners
+    from tallystick.wallet.web3.address_owners import AddressVerifier
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
 T = TypeVar("T")
@@ -64,7 +64,7 @@ class ProvenReads:
     """Serves JSON-RPC reads for one wallet, and verifies each result against receipts."""
 
     def __init__(
-        self, wallet: "Wallet", books: "EthereumBooks", owners: "Owners", assets: Assets
+        self, wallet: "Wallet", books: "EthereumBooks", owners: "AddressVerifier", assets: Assets
     ) -> None:
         self._wallet = wallet
         self._books = books

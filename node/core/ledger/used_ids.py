@@ -61,7 +61,7 @@ class TakenIds:
         return stored[:32]
 
     def taken(self, keys: AbstractSet[bytes], since_ms: int = 0) -> dict[bytes, bytes]:
-        """Return the `taken_by` digest for each of `keys` that has been consumed."""
+        """Return the `id_conflict_message` digest for each of `keys` that has been consumed."""
         asked = {schema.TAKEN + key: key for key in keys - self._absent}
         if not asked:
             return {}

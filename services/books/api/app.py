@@ -9,8 +9,8 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.http.error_responses import Voice
-from tallystick.server.http.middleware import Front, Handler, make_frame
+from tallystick.server.http.error_responses import ErrorStyle
+from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
 from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import (
@@ -29,11 +29,11 @@ from tallystick.services.books.api import (
     table_export,
     user_data,
 )
-from tallystick.services.books.api.dependencies import BOOKS, BooksParts
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.routes import ABOUT, ROUTES
 from tallystick.services.books.api.status_handlers import GAUGES, BooksGauges, watch_disk
 from tallystick.services.books.api.webhook_events import LedgerEvents
-from tallystick.services.books.webhooks.delivery import Sending
+from tallystick.services.books.webhooks.delivery import WebhookSender
 from tallystick.services.books.webhooks.worker import Worker
 
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
@@ -61,14 +61,14 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         "readyz": status_handlers.readyz,
         "metrics": status_handlers.metrics,
         "openapi": status_handlers.openapi,
-        **user_data.KEPT_HANDLERS,
-        **fraud_alerts.NOTICES_HANDLERS,
+        **user_data.USER_DATA_HANDLERS,
+        **fraud_alerts.FRAUD_ALERT_HANDLERS,
         **payees.PAYEES_HANDLERS,
     }
 )
 
 AGAIN: Final = "Try again in a moment."
-VOICE: Final = Voice(
+VOICE: Final = ErrorStyle(
     titles={
         RejectReason.OVERLOADED: "The books service is overloaded.",
         RejectReason.QUOTA_SPENT: "Rate limit exceeded.",
@@ -85,32 +85,32 @@ retried.
 
 
 def make_books_app(
-    parts: BooksParts,
-    front: Front,
+    parts: BooksDependencies,
+    front: MiddlewareParts,
     routes: Sequence[Route] = ROUTES,
     handlers: Mapping[str, Handler] = HANDLERS,
 ) -> web.Application:
     """Create the aiohttp application that serves `routes`. Web pages can be added to it before it
     starts.
     """
-    app = make_frame(front, routes, handlers)
+    app = make_application(front, routes, handlers)
     app[BOOKS] = parts
     app[GAUGES] = BooksGauges(parts.registry)
     watch_disk(parts.registry, parts.books.database)
     app[OPENAPI] = encode_document(openapi_document(routes, parts.version, ABOUT))
-    app[statement_proofs.PROVING] = statement_proofs.new_proving_room()
-    app[table_export.EXPORTS] = table_export.new_room()
+    app[statement_proofs.PROVING] = statement_proofs.new_proof_limiter()
+    app[table_export.EXPORTS] = table_export.new_export_limiter()
     app[event_streams.STREAMS] = event_streams.Streams(parts.watch, parts.quiet_s)
-    app.cleanup_ctx.append(_tell_webhooks)
+    app.cleanup_ctx.append(_run_webhook_worker)
     app.on_shutdown.append(event_streams.end_streams)
-    app.on_cleanup.append(event_streams.stop_watching)
+    app.on_cleanup.append(event_streams.stop_block_polling)
     return app
 
 
-async def _tell_webhooks(app: web.Application) -> AsyncIterator[None]:
+async def _run_webhook_worker(app: web.Application) -> AsyncIterator[None]:
     """Run the webhook delivery worker for the lifetime of the application."""
     parts = app[BOOKS]
-    sending = app[user_data.SENDING] = Sending(parts.webhooks)
+    sending = app[user_data.SENDING] = WebhookSender(parts.webhooks)
     if not parts.webhooks:
         yield
         await sending.close()

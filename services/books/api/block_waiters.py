@@ -1,7 +1,7 @@
 """Wakes requests that are waiting for a new block: event streams, and queries with a minimum
 height.
 
-While any request is waiting, one task polls the indexed height every `LOOK_S` seconds, along with
+While any request is waiting, one task polls the indexed height every `HEIGHT_POLL_S` seconds, along with
 the accounts that new blocks affected. Only requests for those accounts are woken. `event_streams`
 then reads the events.
 """
@@ -18,17 +18,17 @@ from tallystick.common.background_tasks import in_background
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import touched
-from tallystick.services.books.read_snapshot import WAIT_S, Books, Look
+from tallystick.services.books.queries import affected_accounts
+from tallystick.services.books.read_snapshot import WAIT_S, Books, ReadSnapshot
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-LOOK_S: Final = 0.05
+HEIGHT_POLL_S: Final = 0.05
 """Seconds between polls of the height. On average, this delays a payment's event by half that
 time.
 """
-AWAY_S: Final = 1.0
+DATABASE_RETRY_S: Final = 1.0
 """Seconds between polls while the database is unavailable."""
 
 log = structlog.get_logger("tallystick.books")
@@ -46,12 +46,12 @@ class Waiter:
     """Set when there may be new events above `level`."""
 
 
-class Watch:
+class BlockWatcher:
     """Polls the indexed height and wakes the requests that are waiting for it. There is one per
     server.
     """
 
-    def __init__(self, books: Books, look_s: float = LOOK_S) -> None:
+    def __init__(self, books: Books, look_s: float = HEIGHT_POLL_S) -> None:
         self._books = books
         self._look_s = look_s
         self.height = -1
@@ -62,7 +62,7 @@ class Watch:
     async def ask(
         self,
         least: int,
-        work: Callable[Concatenate[Look, P], T],
+        work: Callable[Concatenate[ReadSnapshot, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
@@ -70,7 +70,7 @@ class Watch:
         if that block is not indexed within `WAIT_S`.
         """
 
-        def run(look: Look) -> tuple[T] | None:
+        def run(look: ReadSnapshot) -> tuple[T] | None:
             return (work(look, *args, **kwargs),) if look.as_of.height >= least else None
 
         try:
@@ -120,7 +120,7 @@ class Watch:
                     await asyncio.sleep(self._look_s)
                 except (OperationalError, Refused) as error:
                     log.warning("cannot read the indexed height", why=str(error))
-                    await asyncio.sleep(AWAY_S)
+                    await asyncio.sleep(DATABASE_RETRY_S)
         finally:
             self._looking = None
 
@@ -138,11 +138,11 @@ class Watch:
                 each.news.set()
 
 
-def _since(look: Look, height: int) -> tuple[int, frozenset[bytes] | None]:
+def _since(look: ReadSnapshot, height: int) -> tuple[int, frozenset[bytes] | None]:
     """Return the latest height and the accounts that blocks after `height` affected, or None for
     the accounts if they are unknown.
     """
     now = look.as_of.height
     if height < 0 or now <= height:
         return now, None
-    return now, touched(look, Place(height + 1, -1))
+    return now, affected_accounts(look, Place(height + 1, -1))

@@ -14,11 +14,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api import bounds
-from tallystick.services.books.api.block_waiters import Watch
+from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.query_parameters import min_height
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.queries.name_lookup import UnknownAccount
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.time_zones import UTC
 from tallystick.services.books.visibility import Viewer
 
@@ -27,11 +27,11 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class BooksParts:
+class BooksDependencies:
     """The dependencies of one API server, stored in the application under `BOOKS`."""
 
     books: Books
-    watch: Watch
+    watch: BlockWatcher
     name: str = "books"
     zone: ZoneInfo = UTC
     """The network's time zone, which determines when each day starts."""
@@ -46,7 +46,7 @@ class BooksParts:
     """Allowlist of webhook hosts. If it is empty, webhooks cannot be created."""
 
 
-BOOKS: web.AppKey[BooksParts] = web.AppKey("books", BooksParts)
+BOOKS: web.AppKey[BooksDependencies] = web.AppKey("books", BooksDependencies)
 
 
 def viewer_in(request: web.Request) -> Viewer:
@@ -56,7 +56,7 @@ def viewer_in(request: web.Request) -> Viewer:
 
 async def ask(
     request: web.Request,
-    work: Callable[Concatenate[Look, P], T],
+    work: Callable[Concatenate[ReadSnapshot, P], T],
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
@@ -69,7 +69,7 @@ async def ask(
 
 
 @contextmanager
-def unknown_while_behind(parts: BooksParts, least: int) -> Iterator[None]:
+def unknown_while_behind(parts: BooksDependencies, least: int) -> Iterator[None]:
     """Turn `UnknownAccount` into the retryable NOT_READY while the books service is behind.
 
     It is behind if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`. A block

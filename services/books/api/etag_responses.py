@@ -21,7 +21,9 @@ PRIVATE: Final = "private, no-cache"
 """Only the client may cache the response, and it must revalidate before reusing it."""
 
 
-def answer(request: web.Request, model: BaseModel | Mapping[str, Any], as_of: AsOf) -> web.Response:
+def etag_response(
+    request: web.Request, model: BaseModel | Mapping[str, Any], as_of: AsOf
+) -> web.Response:
     """Return `model` as a JSON response with `as_of` appended, or a 304 if the client's ETag
     matches. A mapping must not already contain `as_of`.
     """
@@ -39,11 +41,11 @@ def answer(request: web.Request, model: BaseModel | Mapping[str, Any], as_of: As
             text=f'{text[:-1]},"as_of":{newest}}}', content_type="application/json"
         )
     response.etag = tag
-    about(response, as_of)
+    set_freshness_headers(response, as_of)
     return response
 
 
-def about(response: web.StreamResponse, as_of: AsOf) -> None:
+def set_freshness_headers(response: web.StreamResponse, as_of: AsOf) -> None:
     """Set the block height header and the private cache headers on `response`."""
     response.headers[HEIGHT_HEADER] = str(as_of.height)
     response.headers[hdrs.CACHE_CONTROL] = PRIVATE

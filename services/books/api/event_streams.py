@@ -24,22 +24,27 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem_of
-from tallystick.server.http.middleware import PRINCIPAL, admitted_still
+from tallystick.server.http.middleware import PRINCIPAL, reauthorize
 from tallystick.server.http.parameters import path_bytes
-from tallystick.server.ratelimit.quotas import Room
+from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
-from tallystick.services.books.api.block_waiters import AWAY_S, Waiter, Watch
+from tallystick.services.books.api.block_waiters import DATABASE_RETRY_S, BlockWatcher, Waiter
 from tallystick.services.books.api.dependencies import BOOKS, unknown_while_behind
-from tallystick.services.books.api.events import Followed, Told, events_after, told
+from tallystick.services.books.api.events import (
+    EncodedEventPage,
+    StreamSubscription,
+    encode_event_page,
+    events_after,
+)
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
     min_height,
-    place_of_stream,
+    parse_stream_position,
     query_of,
 )
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
 KIND: Final = "text/event-stream"
@@ -58,10 +63,10 @@ log = structlog.get_logger("tallystick.books")
 class Streams:
     """Tracks the open event streams of one server."""
 
-    def __init__(self, watch: Watch, quiet_s: float = bounds.STREAM_QUIET_S) -> None:
+    def __init__(self, watch: BlockWatcher, quiet_s: float = bounds.STREAM_QUIET_S) -> None:
         self.watch = watch
         self.quiet_s = quiet_s
-        self.room = Room(
+        self.room = ConcurrencyLimit(
             bounds.STREAMS_PER_PRINCIPAL_MAX,
             bounds.STREAMS_MAX,
             "streams are open",
@@ -69,7 +74,7 @@ class Streams:
         )
         self.open: set[Waiter] = set()
         self.closing = False
-        self._pages: BoundedCache[object, asyncio.Task[Told]] = BoundedCache(
+        self._pages: BoundedCache[object, asyncio.Task[EncodedEventPage]] = BoundedCache(
             limit=bounds.PAGES_SHARED_MAX
         )
 
@@ -79,14 +84,14 @@ class Streams:
         for each in self.open:
             each.news.set()
 
-    async def read(self, about: Followed, after: Place) -> Told:
+    async def read(self, about: StreamSubscription, after: Place) -> EncodedEventPage:
         """Return the page of events after `after`. Subscribers with the same access and position
         share one database read.
         """
         question = replace(about, viewer=replace(about.viewer, name="")), after, self.watch.height
         page = self._pages.get(question)
         if page is None:
-            reading = self.watch.ask(0, told, about, after)
+            reading = self.watch.ask(0, encode_event_page, about, after)
             page = self._pages.put(question, asyncio.create_task(reading))
         try:
             return await asyncio.shield(page)
@@ -103,7 +108,7 @@ async def end_streams(app: web.Application) -> None:
     app[STREAMS].close()
 
 
-async def stop_watching(app: web.Application) -> None:
+async def stop_block_polling(app: web.Application) -> None:
     """Stop polling for new blocks once all requests have finished."""
     await app[BOOKS].watch.close()
 
@@ -113,9 +118,11 @@ async def stream(request: web.Request) -> web.StreamResponse:
     streams = request.app[STREAMS]
     query = query_of(request, frozenset({"from", "receipts", MIN_HEIGHT}))
     account = path_bytes(request, "account", 20) if "account" in request.match_info else None
-    about = Followed(viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true")
+    about = StreamSubscription(
+        viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true"
+    )
     wanted = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
-    after = None if wanted is None else place_of_stream(wanted)
+    after = None if wanted is None else parse_stream_position(wanted)
     least = min_height(request)
     with unknown_while_behind(request.app[BOOKS], least):
         after = await streams.watch.ask(0, _begin, about, after, least)
@@ -159,7 +166,7 @@ def _abort(request: web.Request) -> None:
         request.transport.abort()
 
 
-def _begin(look: Look, about: Followed, after: Place | None, least: int) -> Place:
+def _begin(look: ReadSnapshot, about: StreamSubscription, after: Place | None, least: int) -> Place:
     """Return the position after which the stream starts: `after` if given, otherwise the end of the
     latest block or of block `least`, whichever is later.
 
@@ -179,22 +186,22 @@ class _Subscriber:
     response: web.StreamResponse
     streams: Streams
     waiting: Waiter
-    about: Followed
+    about: StreamSubscription
     place: Place
 
     async def tell(self) -> None:
         """Send all events after the subscriber's position, until its token expires or the server
         stops.
         """
-        look_s = self._next_look_s()
+        look_s = self._next_heartbeat_s()
         await self._write(_RETRY + self._position())
         try:
             while not self.streams.closing:
                 self.waiting.news.clear()
-                if await self._tell_some():
+                if await self._send_page():
                     await self._wait(look_s)
                 if time.monotonic() >= look_s:
-                    viewer, look_s = viewer_of(admitted_still(self.request)), self._next_look_s()
+                    viewer, look_s = viewer_of(reauthorize(self.request)), self._next_heartbeat_s()
                     self.about = replace(self.about, viewer=viewer)
                     await self._write(self._position())
         except Refused as refused:
@@ -204,14 +211,14 @@ class _Subscriber:
             Refused(RejectReason.NOT_READY, "The server is shutting down. Reconnect to continue.")
         )
 
-    async def _tell_some(self) -> bool:
+    async def _send_page(self) -> bool:
         """Send the next page of events. Return True if the subscriber has caught up."""
         try:
             page = await self.streams.read(self.about, self.place)
         # keep the connection and resume when the database is back
         except OperationalError as error:
             log.debug("stream is waiting for the database", why=str(error))
-            await asyncio.sleep(AWAY_S)
+            await asyncio.sleep(DATABASE_RETRY_S)
             return False
         if page.text:
             await self._write(page.text)
@@ -228,7 +235,7 @@ class _Subscriber:
         # Blocks that do not affect this subscriber advance its height without a database read.
         self.place = max(self.place, Place(self.waiting.level, INDEX_MAX))
 
-    def _next_look_s(self) -> float:
+    def _next_heartbeat_s(self) -> float:
         """Return the time of the next heartbeat and authorization check, which is no later than the
         token's expiry.
         """

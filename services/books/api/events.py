@@ -9,10 +9,10 @@ import msgspec
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import event_document, json_text
-from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.cursor import INDEX_MAX, Place
-from tallystick.services.books.queries import LIMIT_MAX, Wanted, entries, history
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, entries, history
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import redacted
 from tallystick.services.books.unknown_entries import UnknownStatus
 from tallystick.services.books.view_models import Line, Page
@@ -20,7 +20,7 @@ from tallystick.services.books.visibility import Viewer
 
 
 def events_after(
-    look: Look, viewer: Viewer, account: bytes | None, after: Place, limit: int = LIMIT_MAX
+    look: ReadSnapshot, viewer: Viewer, account: bytes | None, after: Place, limit: int = LIMIT_MAX
 ) -> Page[Line]:
     """Return the events after the position `after`, oldest first, for one account or (if `account`
     is None) for all of the viewer's accounts.
@@ -28,14 +28,14 @@ def events_after(
     `page.next` is None if there are no more events up to `page.as_of`. A page never ends between
     the two sides of a payment.
     """
-    wanted = Wanted(after=after, newest_first=False, limit=limit)
+    wanted = PaymentQuery(after=after, newest_first=False, limit=limit)
     if account is None:
         return entries(look, viewer, wanted)
     return history(look, viewer, account, wanted)
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class EncodedEventPage:
     """One page of events, encoded as server-sent events."""
 
     text: bytes
@@ -46,7 +46,7 @@ class Told:
 
 
 @dataclass(frozen=True, slots=True)
-class Followed:
+class StreamSubscription:
     """A stream's subscription: the viewer, the account filter and whether to include receipts."""
 
     viewer: Viewer
@@ -60,13 +60,15 @@ class Followed:
         return not own.isdisjoint(accounts) if own else bool(accounts)
 
 
-def told(look: Look, about: Followed, after: Place) -> Told:
+def encode_event_page(
+    look: ReadSnapshot, about: StreamSubscription, after: Place
+) -> EncodedEventPage:
     """Read and encode the next page of events. Only a payment's last event has an `id:`, so a
     client that resumes misses none.
     """
     limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
     page = events_after(look, about.viewer, about.account, after, limit)
-    receipts, lines, parts = Receipts(look.connection), page.lines, list[str]()
+    receipts, lines, parts = ReceiptBuilder(look.connection), page.lines, list[str]()
     for number, line in enumerate(lines, start=1):
         if number == len(lines) or lines[number].place != line.place:
             parts.append(f"id: {line.place}\n")
@@ -79,4 +81,4 @@ def told(look: Look, about: Followed, after: Place) -> Told:
         parts.append(f"data: {text}\n\n")
     place = page.next or Place(page.as_of.height, INDEX_MAX)
     level = page.as_of.height if page.next is None else None
-    return Told("".join(parts).encode(), max(after, place), level)
+    return EncodedEventPage("".join(parts).encode(), max(after, place), level)

@@ -17,17 +17,17 @@ from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books import fraud_views
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.etag_responses import answer
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of, wanted_from
+from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_search_query, query_of
 from tallystick.services.books.api.request_bodies import body_of
 from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
 from tallystick.services.books.api.serializers import payment_document, place_of
-from tallystick.services.books.cursor import place_from
-from tallystick.services.books.fraud_dispositions import give_verdict
+from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.fraud_dispositions import record_disposition
 from tallystick.services.books.queries.fraud_alerts import (
-    WantedNotices,
-    notice_at,
+    FraudAlertQuery,
     notices,
+    require_fraud_alert,
     scoring,
 )
 
@@ -106,7 +106,7 @@ _LEAST: Final = (
     "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
 )
 
-NOTICES_ROUTES: Final = (
+FRAUD_ALERT_ROUTES: Final = (
     Route(
         "notices",
         "GET",
@@ -178,21 +178,23 @@ async def listed(request: web.Request) -> web.Response:
         "next": place_of(page.next),
         "scoring": None if service is None else _scoring(service),
     }
-    return answer(request, document, page.as_of)
+    return etag_response(request, document, page.as_of)
 
 
 async def one(request: web.Request) -> web.Response:
     """Return the fraud alert for the payment at a ledger position."""
     query_of(request, frozenset({MIN_HEIGHT}))
-    place, viewer = place_from(request.match_info["place"]), viewer_in(request)
-    found, as_of = await ask(request, lambda look: (notice_at(look, viewer, place), look.as_of))
-    return answer(request, _notice(found), as_of)
+    place, viewer = parse_place(request.match_info["place"]), viewer_in(request)
+    found, as_of = await ask(
+        request, lambda look: (require_fraud_alert(look, viewer, place), look.as_of)
+    )
+    return etag_response(request, _notice(found), as_of)
 
 
 async def judge(request: web.Request) -> web.Response:
     """Record a fraud alert's disposition. It is durable before the response is sent."""
-    place, parts = place_from(request.match_info["place"]), request.app[BOOKS]
-    verdict = await give_verdict(
+    place, parts = parse_place(request.match_info["place"]), request.app[BOOKS]
+    verdict = await record_disposition(
         parts.books,
         viewer_in(request),
         place,
@@ -203,18 +205,18 @@ async def judge(request: web.Request) -> web.Response:
     return web.json_response(asdict(verdict))
 
 
-NOTICES_HANDLERS: Final[dict[str, Handler]] = {
+FRAUD_ALERT_HANDLERS: Final[dict[str, Handler]] = {
     "notices": listed,
     "notice": one,
     "give_verdict": judge,
 }
 
 
-def _wanted(query: dict[str, str], zone: ZoneInfo) -> WantedNotices:
+def _wanted(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
     if query.get("judged") not in _JUDGED:
         raise Refused(RejectReason.BAD_REQUEST, "judged must be true or false.")
-    page = wanted_from(query, zone)
-    return WantedNotices(
+    page = parse_search_query(query, zone)
+    return FraudAlertQuery(
         from_ms=page.from_ms,
         to_ms=page.to_ms,
         judged=_JUDGED[query.get("judged")],
@@ -223,8 +225,8 @@ def _wanted(query: dict[str, str], zone: ZoneInfo) -> WantedNotices:
     )
 
 
-def _notice(notice: fraud_views.Notice) -> dict[str, Any]:
-    """Serialize a fraud alert with the fields of the `Notice` schema."""
+def _notice(notice: fraud_views.FraudAlertView) -> dict[str, Any]:
+    """Serialize a fraud alert with the fields of the `FraudAlertView` schema."""
     return {
         "payment": payment_document(notice.payment),
         "ended": None if notice.ended is None else payment_document(notice.ended),
@@ -239,8 +241,8 @@ def _notice(notice: fraud_views.Notice) -> dict[str, Any]:
     }
 
 
-def _scoring(service: fraud_views.Scoring) -> dict[str, Any]:
-    """Serialize the fraud service's status with the fields of the `Scoring` schema."""
+def _scoring(service: fraud_views.FraudServiceStatus) -> dict[str, Any]:
+    """Serialize the fraud service's status with the fields of the `FraudServiceStatus` schema."""
     health = service.health
     return {
         "height": health.height,

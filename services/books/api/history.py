@@ -13,18 +13,18 @@ from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas, serializers
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.etag_responses import answer
+from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
     account_from,
     height_from,
-    moment_from,
     number_from,
+    parse_search_query,
+    parse_time_parameter,
     query_of,
-    wanted_from,
 )
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
 PAGED: Final = frozenset({"after", "before", "order", "limit"})
@@ -45,7 +45,7 @@ async def accounts(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {queries.LIMIT_MAX}.")
 
     def found(
-        look: Look, viewer: Viewer
+        look: ReadSnapshot, viewer: Viewer
     ) -> tuple[tuple[view_models.KnownAccount, ...], view_models.AsOf]:
         return queries.accounts_of(look, viewer, bank, after, limit), look.as_of
 
@@ -63,7 +63,7 @@ async def accounts(request: web.Request) -> web.Response:
         ],
         next=known[-1].account.hex() if len(known) == limit else None,
     )
-    return answer(request, model, as_of)
+    return etag_response(request, model, as_of)
 
 
 async def balances(request: web.Request) -> web.Response:
@@ -74,44 +74,44 @@ async def balances(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, "Specify either height or time, not both.")
 
     def found(
-        look: Look, viewer: Viewer
+        look: ReadSnapshot, viewer: Viewer
     ) -> tuple[int, tuple[view_models.Balance, ...], view_models.AsOf]:
         height = look.as_of.height
         if "height" in query:
             height = height_from(query["height"], "height")
         elif "time" in query:
-            height = queries.height_at(look, moment_from(query["time"], "time", zone))
+            height = queries.height_at(look, parse_time_parameter(query["time"], "time", zone))
         return height, queries.balances(look, viewer, account, height), look.as_of
 
     height, held, as_of = await ask(request, found, viewer_in(request))
     model = schemas.Balances.model_construct(
         account=account.hex(), height=height, balances=serializers.balances_of(held)
     )
-    return answer(request, model, as_of)
+    return etag_response(request, model, as_of)
 
 
 async def history(request: web.Request) -> web.Response:
     """Return one page of an account's history."""
     account = path_bytes(request, "account", 20)
-    wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
+    wanted = parse_search_query(query_of(request, _SEARCHED), request.app[BOOKS].zone)
     page = await ask(request, queries.history, viewer_in(request), account, wanted)
     lines = [serializers.event_document(line) for line in page.lines]
     model = {"lines": lines, **_cursors(page)}
-    return _with_next(request, answer(request, model, page.as_of), page, wanted)
+    return _with_next(request, etag_response(request, model, page.as_of), page, wanted)
 
 
 async def payments(request: web.Request) -> web.Response:
     """Return one page of matching payments among those that the caller may see."""
-    wanted = wanted_from(query_of(request, _SEARCHED), request.app[BOOKS].zone)
+    wanted = parse_search_query(query_of(request, _SEARCHED), request.app[BOOKS].zone)
     page = await ask(request, queries.payments, viewer_in(request), wanted)
     found = [serializers.payment_document(each) for each in page.lines]
     model = {"payments": found, **_cursors(page)}
-    return _with_next(request, answer(request, model, page.as_of), page, wanted)
+    return _with_next(request, etag_response(request, model, page.as_of), page, wanted)
 
 
 async def payment_at(request: web.Request) -> web.Response:
     """Return the payment at a ledger position."""
-    return await _payment(request, place_from(request.match_info["place"]))
+    return await _payment(request, parse_place(request.match_info["place"]))
 
 
 async def payment(request: web.Request) -> web.Response:
@@ -124,11 +124,13 @@ async def payment(request: web.Request) -> web.Response:
 async def _payment(request: web.Request, which: Place | tuple[bytes, bytes]) -> web.Response:
     query_of(request, frozenset({MIN_HEIGHT}))
 
-    def found(look: Look, viewer: Viewer) -> tuple[view_models.KnownPayment, view_models.AsOf]:
+    def found(
+        look: ReadSnapshot, viewer: Viewer
+    ) -> tuple[view_models.KnownPayment, view_models.AsOf]:
         return queries.payment(look, viewer, which), look.as_of
 
     one, as_of = await ask(request, found, viewer_in(request))
-    return answer(request, serializers.payment_document(one), as_of)
+    return etag_response(request, serializers.payment_document(one), as_of)
 
 
 def _cursors(
@@ -144,7 +146,7 @@ def _with_next(
     request: web.Request,
     response: web.Response,
     page: view_models.Page[view_models.Line] | view_models.Page[view_models.KnownPayment],
-    wanted: queries.Wanted,
+    wanted: queries.PaymentQuery,
 ) -> web.Response:
     """Add a `Link` header (RFC 8288) with the URL of the next page, if there is one."""
     if page.next is not None:

@@ -7,17 +7,17 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import view_models
 from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.etag_responses import answer
+from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    moment_from,
     number_from,
+    parse_time_parameter,
     query_of,
 )
-from tallystick.services.books.cursor import place_from
+from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import height_at
 from tallystick.services.books.queries.holds import CASES_MAX, case_of, decided, waiting
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
 _PERIOD = frozenset({"since", "until"})
@@ -34,18 +34,18 @@ async def cases(request: web.Request) -> web.Response:
     if "digest" in query and "since" in query:
         raise Refused(RejectReason.BAD_REQUEST, "Specify either digest or a period, not both.")
     digest = _digest_from(query["digest"]) if "digest" in query else None
-    after = place_from(query["after"]) if "after" in query else None
+    after = parse_place(query["after"]) if "after" in query else None
     limit = number_from(query["limit"], "limit") if "limit" in query else CASES_MAX
 
-    def found(look: Look, viewer: Viewer) -> tuple[view_models.CasePage, view_models.AsOf]:
+    def found(look: ReadSnapshot, viewer: Viewer) -> tuple[view_models.CasePage, view_models.AsOf]:
         if digest is not None:
             return view_models.CasePage((case_of(look, viewer, digest),), 1, None), look.as_of
         if "since" not in query:
             return waiting(look, viewer, limit, after), look.as_of
-        first = height_at(look, moment_from(query["since"], "since", zone) - 1) + 1
+        first = height_at(look, parse_time_parameter(query["since"], "since", zone) - 1) + 1
         last = look.as_of.height
         if "until" in query:
-            last = height_at(look, moment_from(query["until"], "until", zone) - 1)
+            last = height_at(look, parse_time_parameter(query["until"], "until", zone) - 1)
         return decided(look, viewer, first, last, limit, after), look.as_of
 
     page, as_of = await ask(request, found, viewer_in(request))
@@ -54,7 +54,7 @@ async def cases(request: web.Request) -> web.Response:
         "total": page.total,
         "next": None if page.next is None else str(page.next),
     }
-    return answer(request, document, as_of)
+    return etag_response(request, document, as_of)
 
 
 def _digest_from(text: str) -> bytes:

@@ -19,7 +19,7 @@ from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
 from tallystick.services.books.api.request_bodies import body_of
 from tallystick.services.books.api.schemas import Model, Party
 from tallystick.services.books.api.user_data import Removed
-from tallystick.services.books.payee_directory import Known
+from tallystick.services.books.payee_directory import DirectoryPayee
 from tallystick.services.personal_data.payee_directory import LISTED_MAX, TOGETHER_MAX
 from tallystick.services.personal_data.payee_entry import TEXT_MAX
 
@@ -192,7 +192,7 @@ async def find(request: web.Request) -> web.Response:
     viewer = viewer_in(request)
     found = [
         MeantPayees(payees=[_payee(one) for one in each.payees], fault=each.fault)
-        for each in await ask(request, payee_directory.meant, viewer, texts)
+        for each in await ask(request, payee_directory.match_payees, viewer, texts)
     ]
     return _answer(FoundPayees(found=found))
 
@@ -252,7 +252,7 @@ def _id(text: str) -> bytes:
     return bytes.fromhex(text)
 
 
-def _payee(known: Known) -> Payee:
+def _payee(known: DirectoryPayee) -> Payee:
     entry, payee, party = known.entry, known.entry.payee, known.party
     return Payee(
         id=entry.id.hex(),

@@ -10,10 +10,10 @@ from tallystick.server.http.parameters import path_bytes
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import ask, viewer_in
-from tallystick.services.books.api.etag_responses import answer
+from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
 from tallystick.services.books.api.schemas import AsOf, Line, Minor, Model, PlaceText
-from tallystick.services.books.cursor import place_from
+from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import payment_requests
 
 
@@ -65,7 +65,7 @@ async def request_payments(request: web.Request) -> web.Response:
     """Return the settled and pending payments for one of an account's payment requests."""
     account, commitment = path_bytes(request, "account", 20), path_bytes(request, "commitment", 32)
     query = query_of(request, frozenset({"after", MIN_HEIGHT}))
-    after = place_from(query["after"]) if "after" in query else None
+    after = parse_place(query["after"]) if "after" in query else None
     page, processing = await ask(
         request, payment_requests.request_payments, viewer_in(request), account, commitment, after
     )
@@ -82,4 +82,4 @@ async def request_payments(request: web.Request) -> web.Response:
             for each in processing
         ],
     }
-    return answer(request, document, page.as_of)
+    return etag_response(request, document, page.as_of)

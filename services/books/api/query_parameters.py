@@ -16,9 +16,9 @@ from aiohttp import web
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import HEIGHT_MAX, INDEX_MAX, Place, place_from
-from tallystick.services.books.queries import Wanted, between, height_at, period_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import HEIGHT_MAX, INDEX_MAX, Place, parse_place
+from tallystick.services.books.queries import PaymentQuery, height_at, period_between, period_of
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 MIN_HEIGHT: Final = "min_height"
 MIN_HEIGHT_HEADER: Final = "Tallystick-Min-Height"
@@ -56,7 +56,7 @@ def min_height(request: web.Request) -> int:
     return 0 if not named else height_from(named.strip(), MIN_HEIGHT)
 
 
-def wanted_from(query: Mapping[str, str], zone: ZoneInfo) -> Wanted:
+def parse_search_query(query: Mapping[str, str], zone: ZoneInfo) -> PaymentQuery:
     """Parse the paging and filter parameters of a history or search request."""
     order = query.get("order", "newest")
     if order not in ("newest", "oldest"):
@@ -64,7 +64,7 @@ def wanted_from(query: Mapping[str, str], zone: ZoneInfo) -> Wanted:
     given: dict[str, Any] = {"newest_first": order == "newest"}
     for name in ("after", "before"):
         if name in query:
-            given[name] = place_from(query[name])
+            given[name] = parse_place(query[name])
     if "limit" in query:
         given["limit"] = number_from(query["limit"], "limit")
     if "asset" in query:
@@ -76,17 +76,17 @@ def wanted_from(query: Mapping[str, str], zone: ZoneInfo) -> Wanted:
             given[name] = number_from(query[name], name)
     for name, field in (("since", "from_ms"), ("until", "to_ms")):
         if name in query:
-            given[field] = moment_from(query[name], name, zone)
+            given[field] = parse_time_parameter(query[name], name, zone)
     if "status" in query:
         given["status"] = _one_of(query["status"].lower(), "status", _STATUSES)
     if "reason" in query:
         given["reason"] = _one_of(query["reason"].upper(), "reason", _REASONS)
     if "id" in query:
         given["id"] = query["id"]
-    return Wanted(**given)
+    return PaymentQuery(**given)
 
 
-def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
+def heights_from(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
     """Return the first and last height of the requested statement period. If it contains no block,
     the last is one less than the first.
     """
@@ -105,25 +105,25 @@ def heights_from(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[
         period = period_of(look, query["period"], zone)
         return period.first_height, period.last_height
     if ways and ways[0][0] == "since":
-        begin = moment_from(query["since"], "since", zone) if "since" in query else 0
+        begin = parse_time_parameter(query["since"], "since", zone) if "since" in query else 0
         if "until" not in query:
             return height_at(look, begin - 1) + 1, newest
-        end = moment_from(query["until"], "until", zone)
+        end = parse_time_parameter(query["until"], "until", zone)
         if end < begin:
             raise _bad("until must not be earlier than since.")
-        asked = between(look, begin, end)
+        asked = period_between(look, begin, end)
         return asked.first_height, asked.last_height
     first = height_from(query.get("first_height", "1"), "first_height")
     return first, height_from(query.get("last_height", str(newest)), "last_height")
 
 
-def place_of_stream(text: str) -> Place:
+def parse_stream_position(text: str) -> Place:
     """Parse the position after which a stream resumes. A bare height means the end of that
     block.
     """
     if _NUMBER.fullmatch(text):
         return Place(height_from(text, "from"), INDEX_MAX)
-    return place_from(text)
+    return parse_place(text)
 
 
 def account_from(text: str, name: str = "account") -> bytes:
@@ -146,7 +146,7 @@ def number_from(text: str, name: str) -> int:
     return int(text)
 
 
-def moment_from(text: str, name: str, zone: ZoneInfo) -> int:
+def parse_time_parameter(text: str, name: str, zone: ZoneInfo) -> int:
     """Parse a date, a time or Unix milliseconds into Unix milliseconds. Values without a UTC offset
     are interpreted in `zone`.
     """

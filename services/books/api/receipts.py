@@ -11,10 +11,10 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import ask, viewer_in
-from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import receipt_for
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
@@ -31,17 +31,19 @@ async def receipt(request: web.Request) -> web.Response:
 
 async def receipt_at(request: web.Request) -> web.Response:
     """Return the receipt of the payment at a ledger position."""
-    return await _receipt(request, place_from(request.match_info["place"]))
+    return await _receipt(request, parse_place(request.match_info["place"]))
 
 
 async def _receipt(request: web.Request, which: Place | tuple[bytes, bytes]) -> web.Response:
     query_of(request, frozenset({MIN_HEIGHT}))
     found, as_of = await ask(request, _found, viewer_in(request), which)
     response = web.Response(body=receipt_to_bytes(found), content_type="application/json")
-    about(response, as_of)
+    set_freshness_headers(response, as_of)
     return response
 
 
-def _found(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> tuple[Receipt, AsOf]:
+def _found(
+    look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]
+) -> tuple[Receipt, AsOf]:
     payment = queries.payment(look, viewer, which)
     return receipt_for(look, viewer, payment), look.as_of

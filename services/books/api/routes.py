@@ -10,27 +10,27 @@ from typing import Final
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.metrics import METRICS_READERS
-from tallystick.server.http.openapi import REQUEST_ID, About
+from tallystick.server.http.openapi import REQUEST_ID, ApiDescription
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.services.books.api import schemas
-from tallystick.services.books.api.fraud_alerts import NOTICES_ROUTES
+from tallystick.services.books.api.fraud_alerts import FRAUD_ALERT_ROUTES
 from tallystick.services.books.api.payees import PAYEES_ROUTES
 from tallystick.services.books.api.payment_requests import REQUESTS_ROUTES
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
 from tallystick.services.books.api.returns import RETURNS_ROUTES
 from tallystick.services.books.api.table_export import WORKBOOK
-from tallystick.services.books.api.user_data import KEPT_ROUTES
+from tallystick.services.books.api.user_data import USER_DATA_ROUTES
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
 _BANKS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 """Statements with proofs are not available to a token that is bound to accounts."""
-_ANYBODY_KNOWN: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}
+_ANY_AUTHENTICATED: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}
 
 SEARCH: Final = (RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.NOT_READY)
 ACCOUNT: Final = (*SEARCH, RejectReason.FOREIGN_ACCOUNT, RejectReason.NOT_FOUND)
 
-_LEAST = (
+_MIN_HEIGHT_PARAMETER = (
     MIN_HEIGHT,
     (
         "Respond with 503 unless this block has been indexed. Pass a receipt's height to read "
@@ -96,7 +96,7 @@ ROUTES: tuple[Route, ...] = (
             ("bank", "Return only the accounts of the bank with this number."),
             ("after", "Cursor: the last account on the previous page."),
             ("limit", "Page size, 1 to 200. Default: 50."),
-            _LEAST,
+            _MIN_HEIGHT_PARAMETER,
         ),
         refusals=SEARCH,
     ),
@@ -116,7 +116,7 @@ ROUTES: tuple[Route, ...] = (
                     "millisecond."
                 ),
             ),
-            _LEAST,
+            _MIN_HEIGHT_PARAMETER,
         ),
         refusals=ACCOUNT,
     ),
@@ -127,7 +127,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "List an account's incoming and outgoing payments, with the balance after each entry.",
         schemas.PageOfLines,
-        query=(*_PAGE, *_FILTERS, _LEAST),
+        query=(*_PAGE, *_FILTERS, _MIN_HEIGHT_PARAMETER),
         refusals=ACCOUNT,
     ),
     Route(
@@ -137,7 +137,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Search all payments that you may see.",
         schemas.PageOfPayments,
-        query=(*_PAGE, *_FILTERS, _LEAST),
+        query=(*_PAGE, *_FILTERS, _MIN_HEIGHT_PARAMETER),
         refusals=SEARCH,
     ),
     Route(
@@ -162,7 +162,7 @@ ROUTES: tuple[Route, ...] = (
             ),
             ("after", "Cursor: the value of `next` on the previous page."),
             ("limit", "Page size, 1 to 200. Default: 200."),
-            _LEAST,
+            _MIN_HEIGHT_PARAMETER,
         ),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
     ),
@@ -173,7 +173,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Get the payment at a ledger position.",
         schemas.OnePayment,
-        query=(_LEAST,),
+        query=(_MIN_HEIGHT_PARAMETER,),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
     ),
     Route(
@@ -183,7 +183,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Get a payment by payer account and id.",
         schemas.OnePayment,
-        query=(_LEAST,),
+        query=(_MIN_HEIGHT_PARAMETER,),
         refusals=ACCOUNT,
     ),
     Route(
@@ -200,7 +200,7 @@ ROUTES: tuple[Route, ...] = (
             ("account", "Return the tier changes of this account."),
             _PAGE[0],
             ("limit", "Page size, 1 to 100. Default: 50."),
-            _LEAST,
+            _MIN_HEIGHT_PARAMETER,
         ),
         refusals=ACCOUNT,
     ),
@@ -212,7 +212,13 @@ ROUTES: tuple[Route, ...] = (
         "Get an account's statement for any period, with totals and all entries. There is no "
         "length limit.",
         schemas.Statement,
-        query=(*_PERIOD, ("asset", "An asset code, such as USD."), _FORMAT, _DECIMAL, _LEAST),
+        query=(
+            *_PERIOD,
+            ("asset", "An asset code, such as USD."),
+            _FORMAT,
+            _DECIMAL,
+            _MIN_HEIGHT_PARAMETER,
+        ),
         kinds=("application/json", "text/csv", "application/jsonl", WORKBOOK),
         refusals=ACCOUNT,
     ),
@@ -224,7 +230,7 @@ ROUTES: tuple[Route, ...] = (
         "Get a statement that can be verified offline. It contains two state records of the "
         "account and every payment between them.",
         None,
-        query=(*_PERIOD, _LEAST),
+        query=(*_PERIOD, _MIN_HEIGHT_PARAMETER),
         refusals=(*ACCOUNT, RejectReason.OVERSIZED),
     ),
     Route(
@@ -246,7 +252,7 @@ ROUTES: tuple[Route, ...] = (
         "Get the receipt for a payment of any age. It is the same file that a node returns "
         "and can be verified offline.",
         None,
-        query=(_LEAST,),
+        query=(_MIN_HEIGHT_PARAMETER,),
         refusals=ACCOUNT,
     ),
     Route(
@@ -256,7 +262,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Get the receipt for the payment at a ledger position.",
         None,
-        query=(_LEAST,),
+        query=(_MIN_HEIGHT_PARAMETER,),
         refusals=(*SEARCH, RejectReason.NOT_FOUND),
     ),
     Route(
@@ -266,7 +272,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Stream an account's history as server-sent events, starting from any position.",
         schemas.Event,
-        query=(_FROM, _RECEIPTS, _LEAST),
+        query=(_FROM, _RECEIPTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=ACCOUNT,
         lasts=True,
@@ -278,7 +284,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Stream the history of all accounts that you may read as server-sent events.",
         schemas.Event,
-        query=(_FROM, _RECEIPTS, _LEAST),
+        query=(_FROM, _RECEIPTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=SEARCH,
         lasts=True,
@@ -287,13 +293,18 @@ ROUTES: tuple[Route, ...] = (
         "status",
         "GET",
         "/v1/status",
-        _ANYBODY_KNOWN,
+        _ANY_AUTHENTICATED,
         "Get the service's status: height, lag and alerts.",
         schemas.Status,
         refusals=(RejectReason.NOT_READY,),
     ),
     Route(
-        "genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "Get the network's genesis document.", None
+        "genesis",
+        "GET",
+        "/v1/genesis",
+        _ANY_AUTHENTICATED,
+        "Get the network's genesis document.",
+        None,
     ),
     Route(
         "healthz",
@@ -321,8 +332,8 @@ ROUTES: tuple[Route, ...] = (
         kinds=("text/plain", "application/openmetrics-text"),
     ),
     Route("openapi", "GET", "/openapi.json", None, "Get this OpenAPI document.", None),
-    *KEPT_ROUTES,
-    *NOTICES_ROUTES,
+    *USER_DATA_ROUTES,
+    *FRAUD_ALERT_ROUTES,
     *PAYEES_ROUTES,
     *REQUESTS_ROUTES,
     *RETURNS_ROUTES,
@@ -375,7 +386,7 @@ _QUERY: Final[Mapping[str, str]] = {
     "id": "^.{1,200}$",
 }
 
-ABOUT: Final = About(
+ABOUT: Final = ApiDescription(
     "Tallystick books",
     "History, statements and event streams of a settlement network, built from certified blocks.",
     _PATH,

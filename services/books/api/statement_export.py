@@ -18,7 +18,7 @@ from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers, table_export
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
     PERIOD,
@@ -37,12 +37,12 @@ from tallystick.services.books.api.table_export import (
     EXPORTS,
     Pieces,
     Table,
-    pieces_of,
-    send_pieces,
+    stream_chunks,
+    table_chunks,
 )
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.payee_names import for_people
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.spreadsheets.csv_writer import PLAIN
 from tallystick.services.books.view_models import Line, Page
 from tallystick.services.books.visibility import Viewer
@@ -79,14 +79,14 @@ async def send_statement(
     asset = query["asset"].upper() if "asset" in query else None
     style = table_export.style_of(request) if for_people or "decimal" in query else PLAIN
 
-    def begin(look: Look, viewer: Viewer) -> StatementHead:
+    def begin(look: ReadSnapshot, viewer: Viewer) -> StatementHead:
         first, last = heights_from(look, query, parts.zone)
         totals = queries.statement(look, viewer, account, first, last, asset)
         return StatementHead(account, first, last, totals, look.as_of)
 
     found = await ask(request, begin, viewer)
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KINDS[kind]})
-    about(response, found.as_of)
+    set_freshness_headers(response, found.as_of)
     period = query.get("period") or f"{found.first_height}-{found.last_height}"
     if kind != "json":
         name = f"statement-{account.hex()[:12]}-{period}.{kind}"
@@ -97,16 +97,16 @@ async def send_statement(
     pieces: Pieces
     if kind == "xlsx":
         sheet = f"Statement {query.get('period', '')}".strip()
-        pieces = pieces_of(
+        pieces = table_chunks(
             Table(sheet, WORKBOOK_COLUMNS, workbook_rows(found, lines)), kind, parts.zone
         )
     elif kind == "csv":
         table = Table("Statement", COLUMNS, statement_rows(found, lines))
-        pieces = pieces_of(table, kind, parts.zone, style)
+        pieces = table_chunks(table, kind, parts.zone, style)
     else:
         pieces = _json(found, lines) if kind == "json" else _json_lines(lines)
     with request.app[EXPORTS].of(viewer.name, 1):
-        await send_pieces(request, response, pieces)
+        await stream_chunks(request, response, pieces)
     return response
 
 
@@ -119,7 +119,7 @@ async def _lines(
     books: Books, viewer: Viewer, found: StatementHead, asset: str | None
 ) -> AsyncIterator[Sequence[Line]]:
     """Yield the statement's entries in ledger order, one page at a time."""
-    wanted: queries.Wanted | None = queries.Wanted(
+    wanted: queries.PaymentQuery | None = queries.PaymentQuery(
         after=Place(found.first_height, -1),
         before=Place(found.last_height + 1, 0),
         newest_first=False,
@@ -132,7 +132,9 @@ async def _lines(
         wanted = wanted.next(page)
 
 
-def _history(look: Look, viewer: Viewer, account: bytes, wanted: queries.Wanted) -> Page[Line]:
+def _history(
+    look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: queries.PaymentQuery
+) -> Page[Line]:
     return queries.history(for_people(look), viewer, account, wanted)
 
 

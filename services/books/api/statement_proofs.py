@@ -10,35 +10,35 @@ from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import path_bytes
-from tallystick.server.ratelimit.quotas import Room
-from tallystick.services.books.account_proofs import want_proofs
+from tallystick.server.ratelimit.quotas import ConcurrencyLimit
+from tallystick.services.books.account_proofs import enable_proofs
 from tallystick.services.books.api import bounds, schemas
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.etag_responses import about
+from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
     PERIOD,
     heights_from,
     query_of,
 )
-from tallystick.services.books.historical_proofs.jobs import add_wish
-from tallystick.services.books.queries.account_history import height_of
-from tallystick.services.books.queries.name_lookup import own_account
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.historical_proofs.jobs import add_proof_job
+from tallystick.services.books.queries.account_history import resolve_height
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.statement_proofs import past_heights, prove
 from tallystick.services.books.view_models import AsOf
 
 
-def new_proving_room() -> Room:
+def new_proof_limiter() -> ConcurrencyLimit:
     """Create the limiter for the number of statements with proofs that a server generates
     concurrently.
     """
     again = "Try again when one has finished."
     most = bounds.PROVEN_STATEMENTS_MAX
-    return Room(1, most, "statements with proofs are in progress", again)
+    return ConcurrencyLimit(1, most, "statements with proofs are in progress", again)
 
 
-PROVING: web.AppKey[Room] = web.AppKey("proving", Room)
+PROVING: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyLimit)
 
 
 async def proven_statement(request: web.Request) -> web.Response:
@@ -47,7 +47,7 @@ async def proven_statement(request: web.Request) -> web.Response:
     account = path_bytes(request, "account", 20)
     query = query_of(request, PERIOD | {MIN_HEIGHT})
 
-    def begin(look: Look) -> tuple[int, int, AsOf]:
+    def begin(look: ReadSnapshot) -> tuple[int, int, AsOf]:
         first, last = heights_from(look, query, parts.zone)
         if "period" in query and (last < first or last < look.as_of.height):
             first, last = past_heights(look, query["period"], parts.zone)
@@ -58,18 +58,18 @@ async def proven_statement(request: web.Request) -> web.Response:
         found = await prove(parts.books, viewer, account, first, last)
         body = await asyncio.to_thread(statement_to_bytes, found)
     response = web.Response(body=body, content_type="application/json")
-    about(response, as_of)
+    set_freshness_headers(response, as_of)
     return response
 
 
-def _heights(look: Look, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
+def _heights(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
     """Return the first and last height of a past period. Raise `Refused` if it has not ended or
     contains no block.
     """
     if "period" in query:
         return past_heights(look, query["period"], zone)
     first, last = heights_from(look, query, zone)
-    if not 1 <= first <= height_of(look, last):
+    if not 1 <= first <= resolve_height(look, last):
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The period must contain at least one block, starting at height 1 or later.",
@@ -84,15 +84,15 @@ async def keep_proofs(request: web.Request) -> web.Response:
     parts = request.app[BOOKS]
     account = path_bytes(request, "account", 20)
     query = query_of(request, PERIOD | {MIN_HEIGHT})
-    await ask(request, own_account, viewer_in(request), account)
+    await ask(request, require_readable_account, viewer_in(request), account)
     database = parts.books.database
     made = None
     if PERIOD & query.keys():
         heights = await ask(request, _heights, query, parts.zone)
-        wish = await database.keep(add_wish, account, *heights)
+        wish = await database.keep(add_proof_job, account, *heights)
         made = schemas.ProofsMade.model_construct(
             first_height=wish.first, last_height=wish.last, reached=wish.reached, why=wish.why
         )
-    await database.keep(want_proofs, account, parts.now_ms())
+    await database.keep(enable_proofs, account, parts.now_ms())
     model = schemas.ProofsKept(account=account.hex(), kept=True, made=made)
     return web.Response(text=model.model_dump_json(), content_type="application/json")

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Moment, Row
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import AsOf, Line, Totals
 
 Lines: TypeAlias = AsyncIterator[Sequence[Line]]
@@ -90,7 +90,7 @@ def _payment(line: Line) -> Row:
     other, exponent, refunds = line.other, line.asset.exponent, line.refunds
     return _row(
         entry="payment",
-        time=Moment(line.time_ms),
+        time=TimestampCell(line.time_ms),
         account=line.account.hex(),
         counterparty=None if other is None else other.account.hex(),
         counterparty_bank=None if other is None else other.bank,

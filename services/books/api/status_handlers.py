@@ -16,16 +16,16 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash, genesis_to_json
-from tallystick.server.http.metrics import metrics_answer
+from tallystick.server.http.metrics import metrics_response
 from tallystick.server.http.openapi import OPENAPI
 from tallystick.services.books import queries, view_models
 from tallystick.services.books.api import schemas
-from tallystick.services.books.api.dependencies import BOOKS, BooksParts, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, viewer_in
 from tallystick.services.books.api.event_streams import STREAMS
 from tallystick.services.books.database import Database, SqliteDatabase
-from tallystick.services.books.queries.holds import lapsing
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.sync.alerts import AlarmKind
+from tallystick.services.books.queries.holds import count_expiring_holds
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks.subscriptions import given_up
 
@@ -33,7 +33,7 @@ BEGINS: Final = time(9)
 """Business days start at 09:00, Monday to Friday. Public holidays are not taken into account."""
 
 
-def next_working_day_ms(now_ms: int, zone: ZoneInfo) -> int:
+def next_business_day_ms(now_ms: int, zone: ZoneInfo) -> int:
     """Return the start of the next business day after today in `zone`, as Unix time in
     milliseconds.
     """
@@ -101,25 +101,25 @@ def watch_disk(registry: CollectorRegistry, database: Database) -> None:
 GAUGES: web.AppKey[BooksGauges] = web.AppKey("books_gauges", BooksGauges)
 
 
-def _newest(look: Look) -> view_models.AsOf:
+def _newest(look: ReadSnapshot) -> view_models.AsOf:
     return look.as_of
 
 
 def _newest_with_alarms(
-    look: Look, viewer: Viewer
-) -> tuple[view_models.AsOf, tuple[view_models.OpenAlarm, ...]]:
+    look: ReadSnapshot, viewer: Viewer
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...]]:
     return look.as_of, queries.alarms(look, viewer)
 
 
 def _for_metrics(
-    look: Look, morning_ms: int
-) -> tuple[view_models.AsOf, tuple[view_models.OpenAlarm, ...], int, int]:
+    look: ReadSnapshot, morning_ms: int
+) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...], int, int]:
     everybody = Viewer("metrics", everything=True)
     lost = given_up(look.connection)
-    return look.as_of, queries.alarms(look, everybody), lost, lapsing(look, morning_ms)
+    return look.as_of, queries.alarms(look, everybody), lost, count_expiring_holds(look, morning_ms)
 
 
-def missing_for_ready(parts: BooksParts, as_of: view_models.AsOf) -> list[str]:
+def missing_for_ready(parts: BooksDependencies, as_of: view_models.AsOf) -> list[str]:
     """Return the reasons why the books service is not ready, or an empty list if it is."""
     if as_of == _NOTHING:
         return ["no block has been indexed yet"]
@@ -192,7 +192,7 @@ async def metrics(request: web.Request) -> web.Response:
     """Update the gauges and return the Prometheus metrics."""
     parts, gauges = request.app[BOOKS], request.app[GAUGES]
     try:
-        morning_ms = next_working_day_ms(parts.now_ms(), parts.zone)
+        morning_ms = next_business_day_ms(parts.now_ms(), parts.zone)
         as_of, alarms, lost, soon = await parts.books.ask(_for_metrics, morning_ms)
         gauges.up.set(1)
         gauges.height.set(as_of.height)
@@ -201,12 +201,12 @@ async def metrics(request: web.Request) -> web.Response:
         gauges.given_up.set(lost)
         gauges.lapsing.set(soon)
         kinds = Counter(alarm.kind for alarm in alarms)
-        for each in AlarmKind:
+        for each in BooksAlertKind:
             gauges.open_alarms.labels(each.value).set(kinds[each.value])
     except (OperationalError, Refused):
         gauges.up.set(0)
     gauges.streams.set(len(request.app[STREAMS].open))
-    return metrics_answer(request, parts.registry)
+    return metrics_response(request, parts.registry)
 
 
 async def openapi(request: web.Request) -> web.Response:

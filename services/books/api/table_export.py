@@ -17,13 +17,13 @@ from aiohttp import hdrs, web
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds as common
-from tallystick.server.ratelimit.quotas import Room
+from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
 from tallystick.services.books.spreadsheets.cells import Column, Row
 from tallystick.services.books.spreadsheets.csv_writer import (
     BYTE_ORDER_MARK,
     PLAIN,
-    Style,
+    CsvStyle,
     csv_text,
     style_for,
 )
@@ -38,9 +38,9 @@ KINDS: Final = {"csv": "text/csv", "xlsx": WORKBOOK}
 _PIECE_BYTES: Final = 64 * 1024
 
 
-def new_room() -> Room:
+def new_export_limiter() -> ConcurrencyLimit:
     """Create the limiter for the number of exports that a server sends concurrently."""
-    return Room(
+    return ConcurrencyLimit(
         bounds.EXPORTS_PER_PRINCIPAL_MAX,
         bounds.EXPORTS_MAX,
         "exports are in progress",
@@ -48,7 +48,7 @@ def new_room() -> Room:
     )
 
 
-EXPORTS: web.AppKey[Room] = web.AppKey("exports", Room)
+EXPORTS: web.AppKey[ConcurrencyLimit] = web.AppKey("exports", ConcurrencyLimit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Table:
     rows: Rows
 
 
-def style_of(request: web.Request) -> Style:
+def style_of(request: web.Request) -> CsvStyle:
     """Return the CSV style for the client's spreadsheet, from the `decimal` parameter or else the
     Accept-Language header.
     """
@@ -87,16 +87,16 @@ async def send_table(
         return web.Response(headers=headers)
     response = web.StreamResponse(headers=headers)
     with request.app[EXPORTS].of(viewer_name, 1):
-        await send_pieces(request, response, pieces_of(table, kind, zone, style))
+        await stream_chunks(request, response, table_chunks(table, kind, zone, style))
     return response
 
 
-def pieces_of(table: Table, kind: str, zone: ZoneInfo, style: Style = PLAIN) -> Pieces:
+def table_chunks(table: Table, kind: str, zone: ZoneInfo, style: CsvStyle = PLAIN) -> Pieces:
     """Return an iterator over the chunks of a table's file in the format `kind`."""
     return _workbook(table, zone) if kind == "xlsx" else _csv(table, zone, style)
 
 
-async def _csv(table: Table, zone: ZoneInfo, style: Style) -> AsyncIterator[str]:
+async def _csv(table: Table, zone: ZoneInfo, style: CsvStyle) -> AsyncIterator[str]:
     mark = BYTE_ORDER_MARK if style.for_people else ""
     yield mark + csv_text([[column.name for column in table.columns]], zone, style)
     async for page in table.rows:
@@ -116,7 +116,7 @@ async def _workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
                 yield piece
 
 
-async def send_pieces(request: web.Request, response: web.StreamResponse, pieces: Pieces) -> None:
+async def stream_chunks(request: web.Request, response: web.StreamResponse, pieces: Pieces) -> None:
     """Stream the chunks to the client, writing each one when the previous one has nearly
     drained.
     """

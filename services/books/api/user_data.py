@@ -23,16 +23,16 @@ from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
 from tallystick.services.books.api.schemas import Model, PlaceText
-from tallystick.services.books.api.webhook_events import moment
-from tallystick.services.books.cursor import INDEX_MAX, Place, place_at, place_from
-from tallystick.services.books.queries.name_lookup import own_account
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.api.webhook_events import event_time_fields
+from tallystick.services.books.cursor import INDEX_MAX, Place, parse_place, place_at
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.payment_references import TOGETHER_MAX
 from tallystick.services.books.store.tables import NOTE_MAX, TEXT_MAX
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.allowlist import target_of
-from tallystick.services.books.webhooks.delivery import Sending
+from tallystick.services.books.webhooks.delivery import WebhookSender
 from tallystick.services.personal_data.vault import Vault
 
 AccountText = Annotated[str, StringConstraints(pattern=r"^(0x)?[0-9a-fA-F]{40}$")]
@@ -148,7 +148,7 @@ _BODY: Final = (
     RejectReason.NOT_READY,
 )
 
-KEPT_ROUTES: tuple[Route, ...] = (
+USER_DATA_ROUTES: tuple[Route, ...] = (
     Route(
         "note_references",
         "PUT",
@@ -253,7 +253,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 M = TypeVar("M", bound=BaseModel)
 
-SENDING: web.AppKey[Sending] = web.AppKey("sending", Sending)
+SENDING: web.AppKey[WebhookSender] = web.AppKey("sending", WebhookSender)
 
 _SHOWN_MAX: Final = 200
 
@@ -268,21 +268,21 @@ async def note_references(request: web.Request) -> web.Response:
     refuse_card_numbers([text for _, text in named], "a reference")
     viewer = viewer_in(request)
 
-    def own(look: Look) -> None:
+    def own(look: ReadSnapshot) -> None:
         for account in {account for (account, _), _ in named}:
-            own_account(look, viewer, account)
+            require_readable_account(look, viewer, account)
 
     await ask(request, own)
-    await _keep(request, payment_references.note, named, request.app[BOOKS].now_ms())
+    await _keep(request, payment_references.store_references, named, request.app[BOOKS].now_ms())
     return _answer(Noted(noted=len(named)))
 
 
-async def notes_beside(request: web.Request) -> web.Response:
+async def list_payment_notes(request: web.Request) -> web.Response:
     """Return the notes that the caller's organization has attached to a payment."""
     account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
     viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
     found = await ask(
-        request, lambda look: notes.beside(look.connection, keys, viewer, account, id_)
+        request, lambda look: notes.notes_for(look.connection, keys, viewer, account, id_)
     )
     return _answer(Notes(notes=[_note(each) for each in found]))
 
@@ -311,13 +311,13 @@ async def add_webhook(request: web.Request) -> web.Response:
     target_of(body.url, request.app[BOOKS].webhooks)
     account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
 
-    def begin(look: Look) -> Place:
+    def begin(look: ReadSnapshot) -> Place:
         if account is not None:
-            own_account(look, viewer, account)
+            require_readable_account(look, viewer, account)
         return Place(look.as_of.height, INDEX_MAX)
 
     newest = await ask(request, begin)
-    after = newest if body.after is None else place_from(body.after)
+    after = newest if body.after is None else parse_place(body.after)
     made = await _keep(
         request,
         subscriptions.add,
@@ -338,7 +338,7 @@ async def remove_webhook(request: web.Request) -> web.Response:
 
 async def change_secret(request: web.Request) -> web.Response:
     """Rotate a webhook's signing secret and return the new one."""
-    made = await _keep(request, subscriptions.change_secret, viewer_in(request), _number(request))
+    made = await _keep(request, subscriptions.rotate_secret, viewer_in(request), _number(request))
     return _answer(WebhookSecret(**_webhook(made), secret=made.secrets[0]))
 
 
@@ -348,7 +348,7 @@ async def test_webhook(request: web.Request) -> web.Response:
     webhook = await ask(
         request, lambda look: subscriptions.one(look.connection, keys, viewer, number)
     )
-    now = moment(unix_ms())
+    now = event_time_fields(unix_ms())
     body = json.dumps({"type": "test", **now, "data": {}}).encode()
     sent = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
     return _answer(Tested(arrived=not sent.why, why=sent.why))
@@ -388,9 +388,9 @@ async def send_again(request: web.Request) -> web.Response:
     return _answer(SentAgain(events=count))
 
 
-KEPT_HANDLERS: Final[dict[str, Handler]] = {
+USER_DATA_HANDLERS: Final[dict[str, Handler]] = {
     "note_references": note_references,
-    "notes": notes_beside,
+    "notes": list_payment_notes,
     "write_note": write_note,
     "webhooks": list_webhooks,
     "add_webhook": add_webhook,

@@ -8,7 +8,7 @@ from typing import Final
 from tallystick.services.books.api.events import events_after
 from tallystick.services.books.api.serializers import event_document
 from tallystick.services.books.cursor import INDEX_MAX, Place, place_at
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Line
 from tallystick.services.books.webhooks.subscriptions import Webhook
 from tallystick.services.books.webhooks.worker import Event
@@ -16,7 +16,7 @@ from tallystick.services.books.webhooks.worker import Event
 KIND: Final = "payment"
 
 
-def moment(time_ms: int) -> dict[str, object]:
+def event_time_fields(time_ms: int) -> dict[str, object]:
     """Return an event's time fields. `time` is ISO 8601, as Standard Webhooks requires; `timestamp`
     keeps the Unix seconds that existing receivers expect.
     """
@@ -39,7 +39,7 @@ class LedgerEvents:
         return await self._books.ask(_at, webhook, position, side)
 
 
-def _after(look: Look, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
+def _after(look: ReadSnapshot, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
     page = events_after(look, webhook.viewer, webhook.account, place_at(webhook.position), most)
     if page.next is None:  # this replica may be behind the webhook's position
         reached = Place(look.as_of.height, INDEX_MAX).position
@@ -47,7 +47,7 @@ def _after(look: Look, webhook: Webhook, most: int) -> tuple[Sequence[Event], in
     return _events(page.lines), page.next.position
 
 
-def _at(look: Look, webhook: Webhook, position: int, side: int) -> Event | None:
+def _at(look: ReadSnapshot, webhook: Webhook, position: int, side: int) -> Event | None:
     place = place_at(position)
     before = place_at(position - 1)
     page = events_after(look, webhook.viewer, webhook.account, before, 4)
@@ -63,6 +63,6 @@ def _events(lines: Sequence[Line]) -> list[Event]:
     for line in lines:
         position = line.place.position
         side = found[-1].side + 1 if found and found[-1].position == position else 0
-        document = {"type": KIND, **moment(line.time_ms), "data": event_document(line)}
+        document = {"type": KIND, **event_time_fields(line.time_ms), "data": event_document(line)}
         found.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
     return found

@@ -25,7 +25,7 @@ from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, rea
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import Store, store_at
 from tallystick.services.books.database import open_database
-from tallystick.services.books.key_reconciliation import Repaired
+from tallystick.services.books.key_reconciliation import RepairResult
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data.key_database import Keys, SqliteKeys
@@ -53,7 +53,7 @@ class Source:
 class Restored:
     """The result of a restore."""
 
-    repaired: Repaired
+    repaired: RepairResult
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""
     knew_erasures: bool
@@ -71,7 +71,7 @@ async def restore(
     store, manifest = store_at(url), read_manifest(source.folder)
     if manifest.network != genesis_hash(genesis).hex():
         raise OperationalError(f"{source.folder} is a backup from a different network")
-    previous, knew = await asyncio.to_thread(_put_back, store, vault, manifest, source)
+    previous, knew = await asyncio.to_thread(_restore_files, store, vault, manifest, source)
     books = Books(open_database(url), genesis, vault=vault)
     try:
         await key_reconciliation.prepare(books)
@@ -80,7 +80,7 @@ async def restore(
         await books.database.close()
 
 
-def _put_back(
+def _restore_files(
     store: Store, vault: Vault, manifest: Manifest, source: Source
 ) -> tuple[Path | None, bool]:
     secret, store_file = manifest.store_secret, source.folder / STORE_FILES[manifest.engine]

@@ -16,7 +16,7 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.certified_block import Block, CheckedRun, blocks_of
+from tallystick.services.books.certified_block import Block, VerifiedRange, blocks_of
 from tallystick.services.books.tables import EPOCHS, RECORDS
 
 try:
@@ -30,7 +30,7 @@ long.
 """
 
 
-def keep_runs(connection: Connection, runs: Sequence[CheckedRun]) -> None:
+def store_ranges(connection: Connection, runs: Sequence[VerifiedRange]) -> None:
     """Store verified block ranges, in the same transaction that writes their derived rows."""
     rows = [
         {
@@ -47,14 +47,14 @@ def keep_runs(connection: Connection, runs: Sequence[CheckedRun]) -> None:
         connection.execute(insert(EPOCHS), rows)
 
 
-def keep_other_run(connection: Connection, run: BlockRun) -> None:
+def store_conflicting_range(connection: Connection, run: BlockRun) -> None:
     """Store a conflicting certified block range as evidence of a fork, under negated heights."""
     first, last = run.blocks[0].header.height, run.blocks[-1].header.height
     data = compress(BLOCK_RUN.encode(run), _LEVEL)
     connection.execute(insert(RECORDS).values(last=-last, first=-first, data=data))
 
 
-def record_run(connection: Connection, height: int) -> BlockRun:
+def load_range(connection: Connection, height: int) -> BlockRun:
     """Return the stored range that contains block `height`. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
@@ -75,13 +75,13 @@ def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
     stored.
     """
     try:
-        run = record_run(connection, height)
+        run = load_range(connection, height)
     except Refused:
         return ()
     return blocks_of(run)[height - run.blocks[0].header.height :]
 
 
-def steps_to(connection: Connection, epoch: int) -> tuple[EpochStep, ...]:
+def epoch_steps_to(connection: Connection, epoch: int) -> tuple[EpochStep, ...]:
     """Return the validator set changes from genesis up to this epoch."""
     found = connection.execute(
         select(EPOCHS.c.step).where(EPOCHS.c.epoch <= epoch).order_by(EPOCHS.c.epoch)

@@ -22,7 +22,7 @@ from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.block_ranges import record_run, steps_to
+from tallystick.services.books.block_store.block_ranges import epoch_steps_to, load_range
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.tables import GENERATIONS, tables_of
 
@@ -31,10 +31,10 @@ def receipt_at(connection: Connection, place: Place) -> Receipt:
     """Return the receipt of the transaction at a position. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
-    return Receipts(connection).at(place)
+    return ReceiptBuilder(connection).at(place)
 
 
-class Receipts:
+class ReceiptBuilder:
     """Builds many receipts efficiently by caching the current block. Request them in ledger
     order.
     """
@@ -68,7 +68,7 @@ class Receipts:
 
     def _body(self, place: Place) -> bytes:
         """Return the signed bytes of the transaction at this position."""
-        run = record_run(self._connection, place.height)
+        run = load_range(self._connection, place.height)
         return run.blocks[place.height - _first(run)].bodies[place.index]
 
     def block(self, height: int) -> BlockProof:
@@ -78,8 +78,8 @@ class Receipts:
     def _opened(self, height: int) -> "_Block":
         run = self._run
         if run is None or not _first(run) <= height <= run.blocks[-1].header.height:
-            run = self._run = record_run(self._connection, height)
-        epochs = steps_to(self._connection, run.certificate.epoch)
+            run = self._run = load_range(self._connection, height)
+        epochs = epoch_steps_to(self._connection, run.certificate.epoch)
         found = run.blocks[height - _first(run)]
         proof = BlockProof(
             found.header, found.result, run.certificate, _anchor(run, height), epochs

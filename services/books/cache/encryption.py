@@ -20,7 +20,7 @@ PREFIX: Final = b"tallystick-books:"
 _NONCE_BYTES: Final = 12
 
 
-class Seal:
+class CacheCipher:
     """Derives Redis keys for one network's cache entries, and encrypts and decrypts them."""
 
     def __init__(self, secret: bytes, release: str, genesis_hash: bytes) -> None:

@@ -7,38 +7,38 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.server.http.version import release
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.services.books.cache.encryption import Seal
-from tallystick.services.books.cache.local_cache import Memory
-from tallystick.services.books.cache.metrics import CacheMeters
-from tallystick.services.books.cache.redis_cache import SharedEntries
+from tallystick.services.books.cache.encryption import CacheCipher
+from tallystick.services.books.cache.local_cache import QueryCache
+from tallystick.services.books.cache.metrics import CacheMetrics
+from tallystick.services.books.cache.redis_cache import RedisCache
 
 
-def open_memory(
+def open_query_cache(
     url: str,
     megabytes: int,
     folder: Path,
     secret: bytes,
     genesis: Genesis,
     registry: CollectorRegistry,
-) -> Memory | None:
+) -> QueryCache | None:
     """Create the query cache, or return None if caching is disabled.
 
     `url` is the shared Redis (empty for none), and `megabytes` is the in-process size. File names
-    in the URL are relative to `folder`. For `secret`, see `seal_of`. Raises `OperationalError` if
+    in the URL are relative to `folder`. For `secret`, see `cache_cipher_for`. Raises `OperationalError` if
     the URL, a file or the Redis client package is unusable. Redis itself may be down.
     """
     if not url and not megabytes:
         return None
-    meters, bytes_max = CacheMeters(registry), megabytes * 1024 * 1024
+    meters, bytes_max = CacheMetrics(registry), megabytes * 1024 * 1024
     if not url:
-        return Memory(meters, None, bytes_max)
-    shared = SharedEntries(redis_address(url, folder), seal_of(secret, genesis), meters)
-    return Memory(meters, shared, bytes_max)
+        return QueryCache(meters, None, bytes_max)
+    shared = RedisCache(redis_address(url, folder), cache_cipher_for(secret, genesis), meters)
+    return QueryCache(meters, shared, bytes_max)
 
 
-def seal_of(secret: bytes, genesis: Genesis) -> Seal:
+def cache_cipher_for(secret: bytes, genesis: Genesis) -> CacheCipher:
     """Return the cipher for this network's Redis cache entries.
 
     `secret` is the content of the `tls_key` file, which servers that share a cache must also share.
     """
-    return Seal(secret, release(), genesis_hash(genesis))
+    return CacheCipher(secret, release(), genesis_hash(genesis))

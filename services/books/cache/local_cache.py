@@ -17,7 +17,7 @@ from prometheus_client import CollectorRegistry
 from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
 
-from tallystick.services.books.cache.metrics import CacheMeters
+from tallystick.services.books.cache.metrics import CacheMetrics
 
 T = TypeVar("T")
 
@@ -27,7 +27,7 @@ ENTRY_BYTES_MAX: Final = 256 * 1024
 """Larger values are not cached."""
 
 
-class Shared(Protocol):
+class SharedCache(Protocol):
     """A second-level cache that several servers share."""
 
     def get(self, question: bytes) -> bytes | None: ...
@@ -35,16 +35,16 @@ class Shared(Protocol):
     def put(self, question: bytes, answer: bytes) -> None: ...
 
 
-class Memory:
+class QueryCache:
     """A thread-safe LRU cache of query results, with an optional shared second level."""
 
     def __init__(
         self,
-        meters: CacheMeters | None = None,
-        shared: Shared | None = None,
+        meters: CacheMetrics | None = None,
+        shared: SharedCache | None = None,
         bytes_max: int = BYTES_MAX,
     ) -> None:
-        self._meters = meters or CacheMeters(CollectorRegistry())
+        self._meters = meters or CacheMetrics(CollectorRegistry())
         self._shared = shared
         self._bytes_max = bytes_max
         self._bytes = 0
@@ -66,7 +66,7 @@ class Memory:
         found = None if own is None else fits(own)
         source = "memory"
         if found is None and self._shared is not None:
-            theirs = _waited(self._shared.get, question)
+            theirs = _get_without_blocking(self._shared.get, question)
             if theirs is not None and theirs != own:
                 found, source = fits(theirs), "redis"
                 if found is not None:
@@ -98,7 +98,7 @@ class Memory:
             self._bytes -= len(question) + len(answer)
 
 
-def _waited(get: Callable[[bytes], bytes | None], question: bytes) -> bytes | None:
+def _get_without_blocking(get: Callable[[bytes], bytes | None], question: bytes) -> bytes | None:
     """Call `get(question)` without blocking the event loop.
 
     PostgreSQL queries run on the event loop, in a SQLAlchemy greenlet. SQLite queries run in

@@ -3,7 +3,7 @@
 from prometheus_client import CollectorRegistry, Counter
 
 
-class CacheMeters:
+class CacheMetrics:
     """The Prometheus counters of one server's query cache."""
 
     def __init__(self, registry: CollectorRegistry) -> None:

@@ -12,9 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from tallystick.server.ratelimit.redis_address import RedisAddress, fault_words, redis_faults
-from tallystick.services.books.cache.encryption import Seal
-from tallystick.services.books.cache.metrics import CacheMeters
+from tallystick.server.ratelimit.redis_address import (
+    RedisAddress,
+    describe_redis_error,
+    redis_error_types,
+)
+from tallystick.services.books.cache.encryption import CacheCipher
+from tallystick.services.books.cache.metrics import CacheMetrics
 
 if TYPE_CHECKING:
     from redis import Redis
@@ -30,12 +34,12 @@ TOGETHER_MAX: Final = 32
 log = structlog.get_logger("tallystick.books")
 
 
-class SharedEntries:
+class RedisCache:
     """The shared Redis level of a server's query cache."""
 
-    def __init__(self, address: RedisAddress, seal: Seal, meters: CacheMeters) -> None:
+    def __init__(self, address: RedisAddress, seal: CacheCipher, meters: CacheMetrics) -> None:
         self._redis: Redis = address.client()
-        self._faults = redis_faults()
+        self._faults = redis_error_types()
         self._seal = seal
         self._meters = meters
         self._rests_until_s = 0.0
@@ -99,7 +103,8 @@ class SharedEntries:
         self._rests_until_s = time.monotonic() + REST_S
         if not self._failing:
             log.warning(
-                "the Redis cache is unavailable; continuing without it", why=fault_words(error)
+                "the Redis cache is unavailable; continuing without it",
+                why=describe_redis_error(error),
             )
         self._failing.add(what)
 

@@ -10,14 +10,14 @@ from sqlalchemy import or_, select
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.addresses import Holder
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 HOLDERS_MAX: Final = 100_000
 """Maximum number of cached lookups, by address or id. About 40 MB."""
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class CachedAccount:
     """An account with its bank and its internal number in one table generation."""
 
     holder: Holder
@@ -25,14 +25,16 @@ class Known:
     participant: int
 
 
-class Holders:
+class AccountCache:
     """A cache of account and asset lookups, shared by all reader threads of a server."""
 
     def __init__(self) -> None:
-        self._known: BoundedCache[tuple[int, bytes], Known] = BoundedCache(limit=HOLDERS_MAX)
+        self._known: BoundedCache[tuple[int, bytes], CachedAccount] = BoundedCache(
+            limit=HOLDERS_MAX
+        )
         self._assets: dict[tuple[int, str], int] = {}
 
-    def find(self, look: Look, address: bytes) -> Known | None:
+    def find(self, look: ReadSnapshot, address: bytes) -> CachedAccount | None:
         """Return the account with this address or id, or None if it does not exist yet."""
         key = look.tables.generation, address
         known = self._known.get(key)
@@ -48,9 +50,9 @@ class Holders:
         if row is None:
             return None
         holder = Holder(row.account, row.address)
-        return self._known.put(key, Known(holder, row.number, row.participant))
+        return self._known.put(key, CachedAccount(holder, row.number, row.participant))
 
-    def asset(self, look: Look, code: str) -> int:
+    def asset(self, look: ReadSnapshot, code: str) -> int:
         """Return the internal number of an existing asset."""
         key = look.tables.generation, code
         found = self._assets.get(key)
@@ -61,7 +63,7 @@ class Holders:
         return found
 
 
-def balance_now(look: Look, account: int, asset: int) -> int | None:
+def balance_now(look: ReadSnapshot, account: int, asset: int) -> int | None:
     """Return the latest balance in minor units using a SQLite fast path, or None on other
     databases.
     """

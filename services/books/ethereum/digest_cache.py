@@ -7,14 +7,14 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.block_store.block_ranges import record_run
+from tallystick.services.books.block_store.block_ranges import load_range
 from tallystick.services.books.cursor import Place
 
 DIGESTS_MAX: Final = 200_000
 """Maximum number of cached digests, about 20 MB."""
 
 
-class Digests:
+class DigestCache:
     """A thread-safe cache of one network's transaction digests, by block."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class Digests:
         """
         found = {
             block.header.height: tuple(OUTCOME.decode_own(each).digest for each in block.outcomes)
-            for block in record_run(connection, height).blocks
+            for block in load_range(connection, height).blocks
         }
         with self._lock:
             for each, digests in found.items():

@@ -1,7 +1,7 @@
 """Implements the `Reads` interface of the Ethereum layer on one snapshot, for one viewer.
 
 The tables store only the last 8 bytes of each digest, so full digests come from the stored blocks.
-The usual visibility rules (`SEEN`) apply.
+The usual visibility rules (`VISIBLE_DETAILS`) apply.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -17,23 +17,26 @@ from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import INTERIM, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.receipts import Receipts
-from tallystick.services.books.cursor import Place, first_of, last_of, place_at
-from tallystick.services.books.ethereum.account_cache import Holders, balance_now
-from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
+from tallystick.services.books.ethereum.account_cache import AccountCache, balance_now
+from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.projection.decoded_transactions import ISSUE, PAYMENT, TRANSFER
 from tallystick.services.books.queries import usage
 from tallystick.services.books.queries.periods import height_in
-from tallystick.services.books.queries.running_totals import standing
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import Usage
-from tallystick.services.books.visibility import SEEN, Shown, Viewer
+from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 
 LOOKED_MAX: Final = 100_000
 """Maximum number of payments scanned for one log query."""
-_STRANGERS: Final = (RejectReason.WRONG_KEYS.number, RejectReason.UNKNOWN_ACCOUNT.number)
+_UNAUTHENTICATED_REASONS: Final = (
+    RejectReason.WRONG_KEYS.number,
+    RejectReason.UNKNOWN_ACCOUNT.number,
+)
 """Rejections that anyone can cause, and that say nothing about the real payment with that
 digest.
 """
@@ -44,12 +47,16 @@ class LedgerReads:
     """Ledger reads for Ethereum JSON-RPC, valid for the lifetime of one snapshot."""
 
     def __init__(
-        self, look: Look, viewer: Viewer, digests: Digests, holders: Holders | None = None
+        self,
+        look: ReadSnapshot,
+        viewer: Viewer,
+        digests: DigestCache,
+        holders: AccountCache | None = None,
     ) -> None:
         self._look = look
         self._viewer = viewer
         self._digests = digests
-        self._holders = holders or Holders()
+        self._holders = holders or AccountCache()
 
     @property
     def height(self) -> int:
@@ -84,7 +91,7 @@ class LedgerReads:
 
     def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         position = self._look.tables.payments.c.position
-        within = position.between(first_of(height), last_of(height))
+        within = position.between(first_position_in(height), last_position_in(height))
         return self._payments(self._rows(within).order_by(position))
 
     def payment(self, digest: bytes) -> EthereumPayment | None:
@@ -106,18 +113,20 @@ class LedgerReads:
         position = self._look.tables.payments.c.position
         wanted = position.in_([Place(*each).position for each in places])
         rows = self._look.connection.execute(self._rows(wanted).order_by(position)).all()
-        receipts = Receipts(self._look.connection)
+        receipts = ReceiptBuilder(self._look.connection)
         found = [receipts.at(place_at(row.position)) for row in rows if self._may_have_receipt(row)]
         blocks = [receipts.block(each) for each in heights if 0 < each <= self.height]
         return PAYMENT_PROOFS.encode(proofs_of(found, blocks))
 
     def _may_have_receipt(self, row: Row[Any]) -> bool:
         side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
-        return self._may_see(row) and Shown.RECEIPT in SEEN[side]
+        return self._may_see(row) and PaymentDetail.RECEIPT in VISIBLE_DETAILS[side]
 
     def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
         payments = self._look.tables.payments.c
-        within = payments.position.between(first_of(wanted.first), last_of(wanted.last))
+        within = payments.position.between(
+            first_position_in(wanted.first), last_position_in(wanted.last)
+        )
         found = self._rows(within, payments.status == int(Status.SETTLED))
         matching = self._matching(wanted)
         if matching is None or wanted.last < wanted.first:
@@ -152,7 +161,7 @@ class LedgerReads:
         position = self._look.tables.payments.c.position
         beyond = self._look.connection.execute(
             select(position)
-            .where(position.between(first_of(first), last_of(last)))
+            .where(position.between(first_position_in(first), last_position_in(last)))
             .order_by(position)
             .offset(LOOKED_MAX)
             .limit(1)
@@ -228,7 +237,9 @@ class LedgerReads:
             select(entries.position).where(
                 entries.account.in_(accounts),
                 entries.asset.in_(assets),
-                entries.position.between(first_of(wanted.first), last_of(wanted.last)),
+                entries.position.between(
+                    first_position_in(wanted.first), last_position_in(wanted.last)
+                ),
                 entries.side == side,
             )
         )
@@ -266,7 +277,7 @@ class LedgerReads:
                 *which,
                 columns.kind.in_((ISSUE, TRANSFER, PAYMENT)),
                 columns.status.not_in([int(each) for each in INTERIM]),
-                columns.reason.not_in(_STRANGERS),
+                columns.reason.not_in(_UNAUTHENTICATED_REASONS),
                 is_known(payments),
                 *self._visible(payers.c, payees.c),
             )
@@ -312,7 +323,9 @@ class LedgerReads:
     def _may_see(self, row: Row[Any]) -> bool:
         side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         settled = row.status == Status.SETTLED
-        return (Shown.SETTLED if settled else Shown.UNSETTLED) in SEEN[side]
+        return (PaymentDetail.SETTLED if settled else PaymentDetail.UNSETTLED) in VISIBLE_DETAILS[
+            side
+        ]
 
     # -- money ---------------------------------------------------------------------------------------------------------
 
@@ -324,7 +337,9 @@ class LedgerReads:
         now = balance_now(self._look, known.number, number) if height == self.height else None
         if now is not None:
             return now
-        return standing(self._look, known.number, number, last_of(height)).balance_minor
+        return running_totals_at(
+            self._look, known.number, number, last_position_in(height)
+        ).balance_minor
 
     def supply_minor(self, asset: str, height: int) -> int:
         payments = self._look.tables.payments.c
@@ -332,7 +347,7 @@ class LedgerReads:
             select(func.sum(payments.amount_minor)).where(
                 payments.kind == literal_column(str(ISSUE)),  # must match the index predicate
                 payments.asset == self._holders.asset(self._look, asset),
-                payments.position <= last_of(height),
+                payments.position <= last_position_in(height),
                 payments.status == int(Status.SETTLED),
             )
         ).scalar()
@@ -357,10 +372,10 @@ class LedgerReads:
             for each in usage(self._look, self._viewer, payer.account)
             if each.asset.code == asset
         ]
-        return _ruled(used[0], amount_minor) if used else None
+        return _aml_rejection(used[0], amount_minor) if used else None
 
 
-def _ruled(used: Usage, amount_minor: int) -> RejectReason | None:
+def _aml_rejection(used: Usage, amount_minor: int) -> RejectReason | None:
     """Return the reason for which an AML rule would reject this amount, or None if it would
     pass.
     """

@@ -10,16 +10,16 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from tallystick.common.background_tasks import in_background
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 
 T = TypeVar("T")
-Work: TypeAlias = Callable[[Look], Any]
+Work: TypeAlias = Callable[[ReadSnapshot], Any]
 
 TOGETHER_MAX: Final = 64
 """Maximum number of queries per read, which limits the added latency to a few milliseconds."""
 
 
-class Gathering:
+class ReadBatcher:
     """Batches the cheap queries of one server. Must be used from a single event loop."""
 
     def __init__(self, books: Books) -> None:
@@ -27,7 +27,7 @@ class Gathering:
         self._waiting: list[tuple[Work, asyncio.Future[Any]]] = []
         self._reading: asyncio.Task[None] | None = None
 
-    async def ask(self, work: Callable[[Look], T]) -> T:
+    async def ask(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run the cheap query `work(look)` in the next batch. Raises the same errors as
         `Books.ask`.
         """
@@ -59,7 +59,7 @@ class Gathering:
             self._reading = None
 
 
-def _each(look: Look, works: list[Work]) -> list[Any]:
+def _each(look: ReadSnapshot, works: list[Work]) -> list[Any]:
     """Run each query, and return its result or the `Refused` error that it raised."""
     found: list[Any] = []
     for work in works:

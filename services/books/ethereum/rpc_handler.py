@@ -24,13 +24,13 @@ from tallystick.network.ethereum.json_rpc import (
 )
 from tallystick.network.ethereum.methods import NEEDS_LEDGER, Methods
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.api.block_waiters import Watch
-from tallystick.services.books.ethereum.account_cache import Holders
-from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.api.block_waiters import BlockWatcher
+from tallystick.services.books.ethereum.account_cache import AccountCache
+from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.books.ethereum.read_batcher import Gathering
+from tallystick.services.books.ethereum.read_batcher import ReadBatcher
 from tallystick.services.books.queries import asset_codes
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
 MARK_BYTES: Final = 8
@@ -41,22 +41,22 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 @dataclass(frozen=True, slots=True)
-class _Open:
+class _PendingRequest:
     """A request that needs ledger data, and its index in the batch."""
 
     position: int
     request: Request
 
 
-class Answering:
+class RpcHandler:
     """Handles the JSON-RPC requests of one server."""
 
-    def __init__(self, books: Books, watch: Watch, version: str) -> None:
+    def __init__(self, books: Books, watch: BlockWatcher, version: str) -> None:
         self.assets = Assets(books.genesis)
         self.methods = Methods(self.assets, version, lambda: secrets.token_bytes(MARK_BYTES))
-        self.digests = Digests()
-        self._holders = Holders()
-        self._gathering = Gathering(books)
+        self.digests = DigestCache()
+        self._holders = AccountCache()
+        self._gathering = ReadBatcher(books)
         self._learned = -1
         self.watch = watch
 
@@ -70,7 +70,7 @@ class Answering:
             return _encode(answer_to(None, error))
         answers = [self._at_once(each) for each in asked]
         waiting = [
-            _Open(position, each)
+            _PendingRequest(position, each)
             for position, each in enumerate(asked)
             if answers[position] is NEEDS_LEDGER and isinstance(each, Request)
         ]
@@ -98,7 +98,7 @@ class Answering:
         Raises `RpcError` if the books service cannot answer now.
         """
 
-        def run(look: Look) -> Any:
+        def run(look: ReadSnapshot) -> Any:
             self._learn_assets(look)
             return work(LedgerReads(look, viewer, self.digests, self._holders))
 
@@ -109,7 +109,7 @@ class Answering:
         except (Refused, OperationalError) as error:
             raise _error_of(error) from None
 
-    def _learn_assets(self, look: Look) -> None:
+    def _learn_assets(self, look: ReadSnapshot) -> None:
         """Register the assets that were added up to the snapshot's height."""
         if look.as_of.height > self._learned:
             self.assets.learn(asset_codes(look))

@@ -7,10 +7,10 @@ from aiohttp import web
 
 from tallystick.server.http.middleware import Handler
 from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import BooksParts, viewer_in
+from tallystick.services.books.api.dependencies import BooksDependencies, viewer_in
 from tallystick.services.books.api.query_parameters import min_height
 from tallystick.services.books.api.routes import READERS
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 
 ETHEREUM: Final = Route(
     "ethereum",
@@ -23,9 +23,9 @@ ETHEREUM: Final = Route(
 )
 
 
-def ethereum_handlers(parts: BooksParts) -> Mapping[str, Handler]:
+def ethereum_handlers(parts: BooksDependencies) -> Mapping[str, Handler]:
     """Return the handler for the `ETHEREUM` route, keyed by route name."""
-    answering = Answering(parts.books, parts.watch, parts.version)
+    answering = RpcHandler(parts.books, parts.watch, parts.version)
 
     async def answer(request: web.Request) -> web.Response:
         body = await request.read()

@@ -18,20 +18,20 @@ from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import request_ids
 from tallystick.server.http.connection import set_headers
 from tallystick.server.http.error_responses import problem, problem_of
-from tallystick.server.http.metrics import metrics_answer
-from tallystick.server.http.middleware import FRONT, Front
+from tallystick.server.http.metrics import metrics_response
+from tallystick.server.http.middleware import FRONT, MiddlewareParts
 from tallystick.services.books.api.query_parameters import min_height
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.ethereum import bounds
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM
-from tallystick.services.books.ethereum.subscriptions import Listeners, listen
+from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, listen
 
 log = structlog.get_logger("tallystick.books")
 
-ANSWERING: web.AppKey[Answering] = web.AppKey("answering", Answering)
-LISTENERS: web.AppKey[Listeners] = web.AppKey("listeners", Listeners)
+ANSWERING: web.AppKey[RpcHandler] = web.AppKey("answering", RpcHandler)
+LISTENERS: web.AppKey[OpenWebSockets] = web.AppKey("listeners", OpenWebSockets)
 REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
 METRICS: Final = next(route for route in ROUTES if route.name == "metrics")
 """The metrics route, with the same access rules as in the books API."""
@@ -45,7 +45,9 @@ _CORS: Final = {
 HINT: Final = "This endpoint serves Ethereum JSON-RPC. Send a POST request or open a WebSocket."
 
 
-def make_app(front: Front, answering: Answering, registry: CollectorRegistry) -> web.Application:
+def make_app(
+    front: MiddlewareParts, answering: RpcHandler, registry: CollectorRegistry
+) -> web.Application:
     """Create the web3 application. `/metrics` serves `registry`.
 
     The standard middlewares are omitted because they would log request paths, which may contain
@@ -54,7 +56,7 @@ def make_app(front: Front, answering: Answering, registry: CollectorRegistry) ->
     app = web.Application(client_max_size=bounds.BODY_BYTES_MAX)
     app[FRONT] = front
     app[ANSWERING] = answering
-    app[LISTENERS] = Listeners()
+    app[LISTENERS] = OpenWebSockets()
     app[REGISTRY] = registry
     app.router.add_get("/metrics", _metrics)
     for path in ("/", _NAMED_PATH):
@@ -66,7 +68,7 @@ def make_app(front: Front, answering: Answering, registry: CollectorRegistry) ->
     return app
 
 
-def speaker(request: web.Request) -> Principal:
+def authenticate_rpc_caller(request: web.Request) -> Principal:
     """Authenticate the request against the current keys and return its principal.
 
     Raises `Refused` if the caller may not read.
@@ -91,14 +93,14 @@ async def _metrics(request: web.Request) -> web.Response:
         front.gate.admit(request, METRICS)
     except Refused as refused:
         return problem_of(refused, front.voice)
-    return metrics_answer(request, request.app[REGISTRY])
+    return metrics_response(request, request.app[REGISTRY])
 
 
 async def _answer(request: web.Request) -> web.StreamResponse:
     voice = request.app[FRONT].voice
     request_ids.begin(request.headers)
     try:
-        principal = speaker(request)
+        principal = authenticate_rpc_caller(request)
         quotas = request.app[FRONT].quotas
         await quotas.admit_request(principal.name, principal.participant, ETHEREUM.name)
         body, least = await request.read(), min_height(request)
@@ -123,7 +125,10 @@ async def _listen(request: web.Request) -> web.StreamResponse:
         return problem(RejectReason.BAD_REQUEST, HINT)
     try:
         return await listen(
-            request, lambda: speaker(request), request.app[ANSWERING], request.app[LISTENERS]
+            request,
+            lambda: authenticate_rpc_caller(request),
+            request.app[ANSWERING],
+            request.app[LISTENERS],
         )
     except Refused as refused:
         return problem_of(refused, voice)

@@ -32,7 +32,7 @@ from tallystick.services.books.api.event_streams import bound_unsent
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 
 log = structlog.get_logger("tallystick.books")
 _encode: Final = msgspec.json.Encoder().encode
@@ -40,7 +40,7 @@ AGAIN_S: Final = 1.0
 """Delay before a failed database read is retried."""
 
 
-class Listeners:
+class OpenWebSockets:
     """Tracks the open WebSockets of one server."""
 
     def __init__(self) -> None:
@@ -62,8 +62,8 @@ class _Subscription:
 async def listen(
     request: web.Request,
     speaker: Callable[[], Principal],
-    answering: Answering,
-    listeners: Listeners,
+    answering: RpcHandler,
+    listeners: OpenWebSockets,
 ) -> web.WebSocketResponse:
     """Serve a WebSocket until either side closes it or its token is no longer valid.
 
@@ -93,7 +93,7 @@ async def listen(
 class _Connection:
     socket: web.WebSocketResponse
     speaker: Callable[[], Principal]
-    answering: Answering
+    answering: RpcHandler
     subscriptions: dict[str, _Subscription] = field(default_factory=dict)
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the first subscription is created."""

@@ -22,14 +22,14 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.tables import LASTING, Number
+from tallystick.services.books.tables import PERMANENT_METADATA, Number
 
 OPEN_MAX: Final = 100
 """Maximum number of pending jobs. A single replay completes all of them."""
 
-WISHES: Final = Table(
+PROOF_JOBS: Final = Table(
     "proof_wishes",
-    LASTING,
+    PERMANENT_METADATA,
     Column("account", LargeBinary, primary_key=True),
     Column("first", Number, primary_key=True, autoincrement=False),
     Column("last", Number, primary_key=True, autoincrement=False),
@@ -44,7 +44,7 @@ error message of a failed job.
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class ProofJob:
     """A job to generate an account's proofs for a range of blocks."""
 
     account: bytes
@@ -59,57 +59,67 @@ class Wish:
         return self.reached < self.last and not self.why
 
 
-def add_wish(connection: Connection, account: bytes, first: int, last: int) -> Wish:
+def add_proof_job(connection: Connection, account: bytes, first: int, last: int) -> ProofJob:
     """Queue a proof job, or return the existing job for the same account and range.
 
     A failed job is returned with its error and deleted, so the next call retries it. Raises
     `Refused(QUOTA_SPENT)` if too many jobs are pending.
     """
-    known = wish_for(connection, account, first, last)
+    known = find_proof_job(connection, account, first, last)
     if known is not None and (known.is_open or not known.why):
         return known
     if known is not None:
-        connection.execute(delete(WISHES).where(*_key(known)))
+        connection.execute(delete(PROOF_JOBS).where(*_key(known)))
         return known
-    waiting = select(func.count()).where(WISHES.c.reached < WISHES.c.last, WISHES.c.why.is_(None))
+    waiting = select(func.count()).where(
+        PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
+    )
     if (connection.scalar(waiting) or 0) >= OPEN_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
             f"Proofs for {OPEN_MAX} statements are already being generated. Try again later.",
         )
-    connection.execute(insert(WISHES).values(account=account, first=first, last=last, reached=0))
-    return Wish(account, first, last)
+    connection.execute(
+        insert(PROOF_JOBS).values(account=account, first=first, last=last, reached=0)
+    )
+    return ProofJob(account, first, last)
 
 
-def wish_for(connection: Connection, account: bytes, first: int, last: int) -> Wish | None:
+def find_proof_job(
+    connection: Connection, account: bytes, first: int, last: int
+) -> ProofJob | None:
     """Return the proof job for this account and block range, or None if there is none."""
-    row = connection.execute(select(WISHES).where(*_key(Wish(account, first, last)))).one_or_none()
-    return None if row is None else _wish(row)
+    row = connection.execute(
+        select(PROOF_JOBS).where(*_key(ProofJob(account, first, last)))
+    ).one_or_none()
+    return None if row is None else _job_from_row(row)
 
 
-def open_wishes(connection: Connection) -> list[Wish]:
+def pending_proof_jobs(connection: Connection) -> list[ProofJob]:
     """Return all pending proof jobs."""
     rows = connection.execute(
-        select(WISHES).where(WISHES.c.reached < WISHES.c.last, WISHES.c.why.is_(None))
+        select(PROOF_JOBS).where(
+            PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
+        )
     )
-    return [_wish(row) for row in rows]
+    return [_job_from_row(row) for row in rows]
 
 
-def note_reached(connection: Connection, wishes: list[Wish], height: int) -> None:
+def record_job_progress(connection: Connection, wishes: list[ProofJob], height: int) -> None:
     """Record the height that the replay has reached for these jobs."""
     for wish in wishes:
         reached = min(height, wish.last)
-        connection.execute(update(WISHES).where(*_key(wish)).values(reached=reached))
+        connection.execute(update(PROOF_JOBS).where(*_key(wish)).values(reached=reached))
 
 
-def give_up(connection: Connection, wishes: list[Wish], why: str) -> None:
+def fail_proof_jobs(connection: Connection, wishes: list[ProofJob], why: str) -> None:
     """Mark these jobs as failed, with an error message."""
     for wish in wishes:
-        connection.execute(update(WISHES).where(*_key(wish)).values(why=why[:512]))
+        connection.execute(update(PROOF_JOBS).where(*_key(wish)).values(why=why[:512]))
 
 
-def _key(wish: Wish) -> tuple[ColumnElement[bool], ...]:
-    columns = WISHES.c
+def _key(wish: ProofJob) -> tuple[ColumnElement[bool], ...]:
+    columns = PROOF_JOBS.c
     return (
         columns.account == wish.account,
         columns.first == wish.first,
@@ -117,5 +127,5 @@ def _key(wish: Wish) -> tuple[ColumnElement[bool], ...]:
     )
 
 
-def _wish(row: Row[Any]) -> Wish:
-    return Wish(row.account, row.first, row.last, row.reached, row.why or "")
+def _job_from_row(row: Row[Any]) -> ProofJob:
+    return ProofJob(row.account, row.first, row.last, row.reached, row.why or "")

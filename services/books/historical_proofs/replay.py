@@ -32,69 +32,71 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import scratch_in
-from tallystick.services.books.account_proofs import keep_proof
-from tallystick.services.books.block_store.block_ranges import record_run
-from tallystick.services.books.block_store.receipts import Receipts
+from tallystick.services.books.account_proofs import store_proof
+from tallystick.services.books.block_store.block_ranges import load_range
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs.jobs import (
-    Wish,
-    give_up,
-    note_reached,
-    open_wishes,
+    ProofJob,
+    fail_proof_jobs,
+    pending_proof_jobs,
+    record_job_progress,
 )
 from tallystick.services.books.tables import GENERATIONS, tables_of
 
-APART_MS: Final = PART_MS_MAX - 3_600_000
+PROOF_GAP_MS: Final = PART_MS_MAX - 3_600_000
 """Maximum time between two proofs, an hour less than a statement allows."""
 
-TELL_S: Final = 2.0
+PROGRESS_INTERVAL_S: Final = 2.0
 """Interval between progress updates."""
 
-Told = Callable[[int, int], None]
+ReplayProgressCallback = Callable[[int, int], None]
 """Progress callback, invoked with (height reached, target height)."""
 
 
-async def make_proofs(database: Database, genesis: Genesis, told: Told = lambda *_: None) -> int:
+async def make_proofs(
+    database: Database, genesis: Genesis, told: ReplayProgressCallback = lambda *_: None
+) -> int:
     """Generate the proofs for all pending jobs in one replay, and return the number of proofs."""
-    wishes = await database.read(open_wishes)
+    wishes = await database.read(pending_proof_jobs)
     if not wishes:
         return 0
     wanted = await database.read(_wanted, wishes)
     try:
         return await _execute(database, genesis, wishes, wanted, told)
     except (OperationalError, InvariantError, Refused) as error:
-        await database.keep(give_up, wishes, f"The blocks could not be replayed: {error}")
+        await database.keep(fail_proof_jobs, wishes, f"The blocks could not be replayed: {error}")
         raise
 
 
 async def _execute(
     database: Database,
     genesis: Genesis,
-    wishes: list[Wish],
+    wishes: list[ProofJob],
     wanted: Mapping[int, set[bytes]],
-    told: Told,
+    told: ReplayProgressCallback,
 ) -> int:
     last, made, height, told_s = max(wanted), 0, 1, 0.0
     with TemporaryDirectory(prefix="tallystick-") as folder:
         replay = await asyncio.to_thread(Replay, genesis, Path(folder))
         try:
             while height <= last:
-                run = await database.read(record_run, height)
+                run = await database.read(load_range, height)
                 states = await asyncio.to_thread(replay.take, run, wanted)
                 height = run.blocks[-1].header.height + 1
                 for state in states:
-                    await database.keep(keep_proof, await database.read(_proven, state))
+                    await database.keep(store_proof, await database.read(_proven, state))
                 made += len(states)
-                if time.monotonic() > told_s + TELL_S or height > last:
+                if time.monotonic() > told_s + PROGRESS_INTERVAL_S or height > last:
                     told_s = time.monotonic()
-                    await database.keep(note_reached, wishes, height - 1)
+                    await database.keep(record_job_progress, wishes, height - 1)
                     told(min(height - 1, last), last)
         finally:
             await asyncio.to_thread(replay.close)
     return made
 
 
-def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[bytes]]:
+def _wanted(connection: Connection, wishes: Sequence[ProofJob]) -> dict[int, set[bytes]]:
     """Return the accounts to prove at each height: at both ends of each job's range, and regularly
     between.
     """
@@ -110,7 +112,7 @@ def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[byt
             ).scalar_one()
             reached = connection.execute(
                 select(blocks.height)
-                .where(blocks.time_ms <= time_ms + APART_MS)
+                .where(blocks.time_ms <= time_ms + PROOF_GAP_MS)
                 .order_by(blocks.time_ms.desc(), blocks.height.desc())
                 .limit(1)
             ).scalar_one()
@@ -119,7 +121,7 @@ def _wanted(connection: Connection, wishes: Sequence[Wish]) -> dict[int, set[byt
     return found
 
 
-class State(NamedTuple):
+class ReplayedAccount(NamedTuple):
     """An account's state record and Merkle proof after one block."""
 
     height: int
@@ -129,9 +131,9 @@ class State(NamedTuple):
     proof: StateProof
 
 
-def _proven(connection: Connection, state: State) -> ProvenRecord:
+def _proven(connection: Connection, state: ReplayedAccount) -> ProvenRecord:
     """Combine an account's state proof with the certified block that contains its state root."""
-    block = Receipts(connection).block_proof(state.height)
+    block = ReceiptBuilder(connection).block_proof(state.height)
     return ProvenRecord(FORMAT, 1, state.key, state.value, state.blind, state.proof, block)
 
 
@@ -143,11 +145,11 @@ class Replay:
         self._ledger = Ledger(genesis, self._store)
         self._checker = BodyChecker(genesis)
 
-    def take(self, run: BlockRun, wanted: Mapping[int, set[bytes]]) -> list[State]:
+    def take(self, run: BlockRun, wanted: Mapping[int, set[bytes]]) -> list[ReplayedAccount]:
         """Execute a block range, and return the state of each account in `wanted` at its requested
         height.
         """
-        ledger, found = self._ledger, list[State]()
+        ledger, found = self._ledger, list[ReplayedAccount]()
         for block in run.blocks:
             header, bodies = block.header, [self._checker.check(raw) for raw in block.bodies]
             good = [each for each in bodies if isinstance(each, CheckedBody)]
@@ -167,10 +169,10 @@ class Replay:
         """Close the temporary ledger's storage."""
         self._store.close()
 
-    def _state(self, height: int, account: bytes) -> State:
+    def _state(self, height: int, account: bytes) -> ReplayedAccount:
         state, key = self._ledger.state, ACCOUNT_KEY + account
         row = state.accounts.row(account)
         proof = state.map.prove(sha256(key).digest())
         if row is None:
-            return State(height, key, None, ZERO, proof)
-        return State(height, key, row.value, blind_of(row.seed, row.height), proof)
+            return ReplayedAccount(height, key, None, ZERO, proof)
+        return ReplayedAccount(height, key, row.value, blind_of(row.seed, row.height), proof)

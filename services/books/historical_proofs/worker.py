@@ -12,9 +12,9 @@ import structlog
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
-from tallystick.services.books.historical_proofs.jobs import open_wishes
+from tallystick.services.books.historical_proofs.jobs import pending_proof_jobs
 
-LOOK_S: Final = 3.0
+POLL_INTERVAL_S: Final = 3.0
 """Polling interval for pending jobs."""
 AGAIN_S: Final = 60.0
 """Retry delay after the subprocess fails."""
@@ -22,14 +22,14 @@ AGAIN_S: Final = 60.0
 log = structlog.get_logger("tallystick.books")
 
 
-async def keep_proving(source: Path, database: Database) -> None:
+async def run_proof_jobs(source: Path, database: Database) -> None:
     """Run `tallystick books prove` whenever jobs are pending. Cancellation terminates the
     subprocess.
     """
     while True:
-        pause_s = LOOK_S
+        pause_s = POLL_INTERVAL_S
         try:
-            if await database.read(open_wishes):
+            if await database.read(pending_proof_jobs):
                 code = await _prove(source)
                 if code:
                     log.warning("historical proof generation failed", code=code)

@@ -25,7 +25,7 @@ def spenders(keys: Iterable[bytes], threshold: int) -> tuple[bytes, ...]:
     return tuple(address_of(key) for key in keys) if threshold == 1 else ()
 
 
-def free_addresses(
+def assign_addresses(
     connection: Connection, tables: Tables, wanted: Mapping[bytes, bytes]
 ) -> dict[bytes, bytes]:
     """Assign each account its permanent address: the preferred one if unused, and otherwise the

@@ -16,18 +16,18 @@ from sqlalchemy import Connection, select, update
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.money import decimals_of
 from tallystick.services.books.certified_block import Block
-from tallystick.services.books.projection.address_index import change_keys, free_addresses
+from tallystick.services.books.projection.address_index import assign_addresses, change_keys
 from tallystick.services.books.projection.bank_flows import add_flows
 from tallystick.services.books.projection.bank_holdings import add_holdings
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.projection.holds import write_decisions, write_ends
-from tallystick.services.books.projection.row_builder import Sheet, sheet_of
-from tallystick.services.books.projection.table_generations import NEWER, OLDER, standing
-from tallystick.services.books.projection.writer_cache import Carried
-from tallystick.services.books.tables import FORMAT, GENERATIONS, STRETCH, Tables, tables_of
+from tallystick.services.books.projection.row_builder import RowBatch, build_row_batch
+from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
+from tallystick.services.books.projection.writer_cache import WriterCache
+from tallystick.services.books.tables import CHUNK_ENTRIES, FORMAT, GENERATIONS, Tables, tables_of
 
 
-class AnotherWriter(OperationalError):
+class ConcurrentWriter(OperationalError):
     """The database is not at the expected height because another process writes to it. Nothing was
     written.
     """
@@ -48,31 +48,31 @@ class BlockWriter:
 
     def __init__(self, number: int | None = None) -> None:
         self._number = number
-        self._carried: Carried | None = None
+        self._carried: WriterCache | None = None
 
     def write(self, connection: Connection, blocks: Sequence[Block]) -> None:
-        """Write consecutive blocks. Raises `AnotherWriter` if they do not follow the last block
+        """Write consecutive blocks. Raises `ConcurrentWriter` if they do not follow the last block
         written.
         """
         if not blocks:
             return
-        found = standing(connection, self._number)
+        found = generation_state(connection, self._number)
         if found is None:
             raise OperationalError("the books database has no tables yet")
         if found.format != FORMAT:
             raise OperationalError(NEWER if found.format > FORMAT else OLDER)
         first, last = blocks[0].header, blocks[-1]
         if first.height != found.height + 1 or first.parent_link != found.link:
-            raise AnotherWriter(found.height)
+            raise ConcurrentWriter(found.height)
         carried = self._carried
         self._carried = None  # so that a failed write leaves no stale cache
         if carried is None or (carried.tables.generation, carried.link) != (
             found.number,
             found.link,
         ):
-            carried = Carried(tables_of(found.number))
+            carried = WriterCache(tables_of(found.number))
             carried.begin(connection)
-        with _uncollected():
+        with _gc_disabled():
             _write(connection, carried, blocks)
         connection.execute(
             update(GENERATIONS)
@@ -84,7 +84,7 @@ class BlockWriter:
 
 
 @contextmanager
-def _uncollected() -> Iterator[None]:
+def _gc_disabled() -> Iterator[None]:
     """Disable garbage collection temporarily. Rows have no cycles, and collection would take 10% of
     the time.
     """
@@ -97,8 +97,8 @@ def _uncollected() -> Iterator[None]:
             gc.enable()
 
 
-def _write(connection: Connection, carried: Carried, blocks: Sequence[Block]) -> None:
-    tables, sheet = carried.tables, sheet_of(connection, carried, blocks)
+def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]) -> None:
+    tables, sheet = carried.tables, build_row_batch(connection, carried, blocks)
     insert_rows(connection, tables.blocks, sheet.blocks)
     _write_accounts(connection, tables, sheet)
     insert_rows(connection, tables.assets, sheet.assets)
@@ -120,8 +120,8 @@ def _write(connection: Connection, carried: Carried, blocks: Sequence[Block]) ->
     add_holdings(connection, tables, carried.holdings, net)
 
 
-def _write_accounts(connection: Connection, tables: Tables, sheet: Sheet) -> None:
-    addresses = free_addresses(connection, tables, sheet.addresses) if sheet.addresses else {}
+def _write_accounts(connection: Connection, tables: Tables, sheet: RowBatch) -> None:
+    addresses = assign_addresses(connection, tables, sheet.addresses) if sheet.addresses else {}
     new = [(*row, addresses.get(account)) for account, row in sheet.accounts.items()]
     insert_rows(connection, tables.accounts, new)
     for account, (number, _, participant, serial, tier, opened) in sheet.opened.items():
@@ -139,7 +139,7 @@ def _write_accounts(connection: Connection, tables: Tables, sheet: Sheet) -> Non
     change_keys(connection, tables, sheet.spenders)
 
 
-def _write_changes(connection: Connection, tables: Tables, sheet: Sheet) -> None:
+def _write_changes(connection: Connection, tables: Tables, sheet: RowBatch) -> None:
     """Write tier changes, and fill in the details of new assets, whose codes may already have
     rows.
     """
@@ -159,7 +159,7 @@ def _write_changes(connection: Connection, tables: Tables, sheet: Sheet) -> None
 def _stretch(
     connection: Connection, tables: Tables, account: int, asset: int, position: int
 ) -> tuple[int, ...]:
-    """Return the `stretches` row for the `STRETCH` entries that end at this position."""
+    """Return the `stretches` row for the `CHUNK_ENTRIES` entries that end at this position."""
     entries = tables.entries
     last = (
         select(entries.c.balance_minor, entries.c.position)
@@ -167,7 +167,7 @@ def _stretch(
             entries.c.account == account, entries.c.asset == asset, entries.c.position <= position
         )
         .order_by(entries.c.position.desc(), entries.c.side.desc())
-        .limit(STRETCH)
+        .limit(CHUNK_ENTRIES)
         .subquery()
     )
     lowest = select(last).order_by(last.c.balance_minor, last.c.position).limit(1)

@@ -10,7 +10,7 @@ from sqlalchemy import Connection, Table, insert
 Rows = Sequence[tuple[Any, ...]]
 """Rows whose values are in the order of the table's columns."""
 
-TOGETHER: Final = 50
+ROWS_PER_STATEMENT: Final = 50
 """Rows per SQLite statement. A third faster than single rows, and far below the 32,766-value
 limit.
 """
@@ -32,12 +32,13 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
 
 
 def _insert_many(connection: Connection, table: Table, rows: Rows) -> None:
-    whole = len(rows) - len(rows) % TOGETHER
+    whole = len(rows) - len(rows) % ROWS_PER_STATEMENT
     if whole:
         parts = [
-            tuple(chain.from_iterable(rows[at : at + TOGETHER])) for at in range(0, whole, TOGETHER)
+            tuple(chain.from_iterable(rows[at : at + ROWS_PER_STATEMENT]))
+            for at in range(0, whole, ROWS_PER_STATEMENT)
         ]
-        connection.exec_driver_sql(_statement(table, connection.dialect, TOGETHER), parts)
+        connection.exec_driver_sql(_statement(table, connection.dialect, ROWS_PER_STATEMENT), parts)
     if whole < len(rows):
         connection.exec_driver_sql(_statement(table, connection.dialect, 1), rows[whole:])
 

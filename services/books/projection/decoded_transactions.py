@@ -21,7 +21,7 @@ PAYMENT: Final = NUMBER_OF[Payment]
 DECIDE: Final = NUMBER_OF[Decide]
 
 
-class Paid(Struct, array_like=True, frozen=True, gc=False):
+class RawTransfer(Struct, array_like=True, frozen=True, gc=False):
     """A `Transfer`, decoded without validation."""
 
     kind: int
@@ -37,7 +37,7 @@ class Paid(Struct, array_like=True, frozen=True, gc=False):
     settle_by_ms: int
 
 
-class Found(Struct, array_like=True, frozen=True, gc=False):
+class RawFinding(Struct, array_like=True, frozen=True, gc=False):
     """A `Finding`, decoded without validation."""
 
     rule: int
@@ -48,7 +48,7 @@ class Found(Struct, array_like=True, frozen=True, gc=False):
     headroom_minor: int
 
 
-class Ended(Struct, array_like=True, frozen=True, gc=False):
+class RawOutcome(Struct, array_like=True, frozen=True, gc=False):
     """A transaction's `Outcome`, decoded without validation."""
 
     version: int
@@ -64,18 +64,18 @@ class Ended(Struct, array_like=True, frozen=True, gc=False):
     status: int
     final: bool
     reason: int
-    findings: tuple[Found, ...]
+    findings: tuple[RawFinding, ...]
     opened: bytes
 
 
-Pair: TypeAlias = tuple[Paid | Transaction, Ended]
+Pair: TypeAlias = tuple[RawTransfer | Transaction, RawOutcome]
 
 
-def _found(shown: bytes) -> tuple[Found, ...]:
+def _found(shown: bytes) -> tuple[RawFinding, ...]:
     """Convert separately stored findings to the version 1 form. Shares are in basis points."""
     return tuple(
         [
-            Found(
+            RawFinding(
                 each.rule, each.version, each.outcome, each.observed, each.threshold, each.headroom
             )
             for each in SHOWN_FINDINGS.decode_own(shown).findings
@@ -84,8 +84,8 @@ def _found(shown: bytes) -> tuple[Found, ...]:
     )
 
 
-_paid = msgspec.msgpack.Decoder(Paid).decode
-_ended = msgspec.msgpack.Decoder(Ended).decode
+_paid = msgspec.msgpack.Decoder(RawTransfer).decode
+_ended = msgspec.msgpack.Decoder(RawOutcome).decode
 
 
 def pairs_of(block: Block) -> list[Pair]:
@@ -102,6 +102,6 @@ def pairs_of(block: Block) -> list[Pair]:
     ]
 
 
-def later_of(block: Block) -> list[Ended]:
+def deferred_outcomes_of(block: Block) -> list[RawOutcome]:
     """Return the outcomes of earlier held payments that ended in this block."""
     return [_ended(leaf) for leaf in block.outcomes[len(block.bodies) :]]

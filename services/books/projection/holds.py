@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, bindparam, select, update
 
 from tallystick.network.proofs.receipts import INTERIM
-from tallystick.services.books.projection.decoded_transactions import Ended
-from tallystick.services.books.projection.writer_cache import ASKED_AT_ONCE
+from tallystick.services.books.projection.decoded_transactions import RawOutcome
+from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
 from tallystick.services.books.tables import Tables
 
 WAITS: Final = frozenset(map(int, INTERIM))
 """The interim status codes, each of which is later followed by a final outcome."""
 
 
-class Waiting(NamedTuple):
+class HeldPaymentRow(NamedTuple):
     """The details of a current or past held payment."""
 
     payer: int
@@ -37,9 +37,9 @@ class Waiting(NamedTuple):
         return (self.payer, self.asset), (self.payee, self.asset)
 
 
-def waiting_before(
-    connection: Connection, tables: Tables, ended: Iterable[Ended]
-) -> dict[bytes, Waiting]:
+def load_held_payments(
+    connection: Connection, tables: Tables, ended: Iterable[RawOutcome]
+) -> dict[bytes, HeldPaymentRow]:
     """Load the held payments that these outcomes end and that are already in the database, by
     digest.
     """
@@ -61,11 +61,11 @@ def waiting_before(
         .join(payee, payee.c.number == waits.payee)
         .where(waits.digest.in_(bindparam("wanted", expanding=True)))
     )
-    found: dict[bytes, Waiting] = {}
-    for begin in range(0, len(wanted), ASKED_AT_ONCE):
-        some = wanted[begin : begin + ASKED_AT_ONCE]
+    found: dict[bytes, HeldPaymentRow] = {}
+    for begin in range(0, len(wanted), LOOKUP_BATCH):
+        some = wanted[begin : begin + LOOKUP_BATCH]
         for digest, *rest in connection.execute(statement, {"wanted": some}):
-            found[digest] = Waiting(*rest)
+            found[digest] = HeldPaymentRow(*rest)
     return found
 
 

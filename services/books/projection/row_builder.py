@@ -28,15 +28,15 @@ from tallystick.services.books.projection.decoded_transactions import (
     ISSUE,
     PAYMENT,
     TRANSFER,
-    Ended,
-    Found,
     Pair,
-    later_of,
+    RawFinding,
+    RawOutcome,
+    deferred_outcomes_of,
     pairs_of,
 )
-from tallystick.services.books.projection.holds import WAITS, Waiting, waiting_before
-from tallystick.services.books.projection.writer_cache import NO_ASSET, Carried
-from tallystick.services.books.tables import STRETCH, id_ends
+from tallystick.services.books.projection.holds import WAITS, HeldPaymentRow, load_held_payments
+from tallystick.services.books.projection.writer_cache import NO_ASSET, WriterCache
+from tallystick.services.books.tables import CHUNK_ENTRIES, id_ends
 
 Row = tuple[Any, ...]
 
@@ -48,7 +48,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 @dataclass(slots=True)
-class Sheet:
+class RowBatch:
     """The rows and updates for one batch of blocks. Values are in table column order."""
 
     blocks: list[Row] = field(default_factory=list)
@@ -68,7 +68,7 @@ class Sheet:
     stretches: list[tuple[int, int, int]] = field(default_factory=list)
     """(account, asset, position) of each entry that completes a chunk."""
     waits: list[Row] = field(default_factory=list)
-    begun: dict[bytes, Waiting] = field(default_factory=dict)
+    begun: dict[bytes, HeldPaymentRow] = field(default_factory=dict)
     """The payments that become held in these blocks, by digest."""
     ends: list[tuple[bytes, int]] = field(default_factory=list)
     """(digest, position of the final outcome) of each hold that ended."""
@@ -86,7 +86,7 @@ class Sheet:
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
+class _DecodedBlock:
     """A decoded block: its transactions and outcomes, and the accounts and assets that they
     mention.
     """
@@ -96,37 +96,41 @@ class _Read:
     """(account, asset code) of every payer and payee."""
     others: list[Pair]
     """The transactions that are not payments."""
-    later: list[Ended]
+    later: list[RawOutcome]
     """Outcomes of payments from earlier blocks that ended in this block."""
 
     @classmethod
-    def of(cls, block: Block) -> "_Read":
+    def of(cls, block: Block) -> "_DecodedBlock":
         pairs = pairs_of(block)
         paid: list[Any] = [transaction for transaction, ended in pairs if ended.kind in _PAY]
         sides = {(each.account, each.asset) for each in paid}
         sides.update([(each.creditor, each.asset) for each in paid])
         others = [] if len(paid) == len(pairs) else [p for p in pairs if p[1].kind not in _PAY]
-        return cls(pairs, sides, others, later_of(block))
+        return cls(pairs, sides, others, deferred_outcomes_of(block))
 
 
-def sheet_of(connection: Connection, carried: Carried, blocks: Sequence[Block]) -> Sheet:
+def build_row_batch(
+    connection: Connection, carried: WriterCache, blocks: Sequence[Block]
+) -> RowBatch:
     """Build the rows for these blocks, and update the writer's cache (`carried`) to match."""
-    sheet = Sheet()
-    read = [_Read.of(block) for block in blocks]
+    sheet = RowBatch()
+    read = [_DecodedBlock.of(block) for block in blocks]
     sides = set[tuple[bytes, str]]().union(*(its.sides for its in read))
     others = [pair for its in read for pair in its.others]
     named = {account for account, _ in sides} | {each for pair in others for each in _parties(pair)}
-    carried.know_accounts(connection, named)
-    carried.know_codes(connection, {code for _, code in sides} | _founded(others))
+    carried.load_accounts(connection, named)
+    carried.load_codes(connection, {code for _, code in sides} | _new_asset_codes(others))
     for block, its in zip(blocks, read, strict=True):
         header = block.header
         sheet.blocks.append((header.height, header.time_ms, block.link, len(its.pairs)))
-        if its.others or not _all_named(carried, its.sides):
-            _name_all(sheet, carried, header.height << INDEX_BITS, its.pairs)
+        if its.others or not _all_numbered(carried, its.sides):
+            _assign_numbers(sheet, carried, header.height << INDEX_BITS, its.pairs)
     later = [ended for its in read for ended in its.later]
-    waiting = waiting_before(connection, carried.tables, later) if later else {}
+    waiting = load_held_payments(connection, carried.tables, later) if later else {}
     numbered = _numbered(sheet, carried, sides)
-    carried.know_last(connection, numbered.union(*(each.sides for each in waiting.values())))
+    carried.load_last_entries(
+        connection, numbered.union(*(each.sides for each in waiting.values()))
+    )
     for block, its in zip(blocks, read, strict=True):
         _write_all(sheet, carried, block, its.pairs)
         if its.later:
@@ -144,19 +148,21 @@ def _parties(pair: Pair) -> tuple[bytes, ...]:
     return (transaction.account, ended.opened) if ended.opened else (transaction.account,)
 
 
-def _founded(pairs: Iterable[Pair]) -> set[str]:
+def _new_asset_codes(pairs: Iterable[Pair]) -> set[str]:
     """Return the codes of the assets that these transactions attempt to add."""
     changes = [transaction for transaction, _ in pairs if isinstance(transaction, Change)]
     return {asset.code for change in changes for asset in change.assets}
 
 
-def _all_named(carried: Carried, sides: Iterable[tuple[bytes, str]]) -> bool:
+def _all_numbered(carried: WriterCache, sides: Iterable[tuple[bytes, str]]) -> bool:
     """Return whether all these accounts and asset codes already have internal numbers."""
     accounts, codes = carried.accounts, carried.codes
     return all(account in accounts and code in codes for account, code in sides)
 
 
-def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair]) -> None:
+def _assign_numbers(
+    sheet: RowBatch, carried: WriterCache, first: int, pairs: Sequence[Pair]
+) -> None:
     """Assign internal numbers to the new accounts and asset codes in a block, and add their
     rows.
     """
@@ -165,12 +171,12 @@ def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair])
         transaction, ended = pair
         for account in _parties(pair):
             if account not in accounts:
-                number = carried.name_account(account)
+                number = carried.assign_account_number(account)
                 sheet.accounts[account] = (number, account, None, None, None, None)
         if ended.kind in _PAY:
             code = transaction.asset  # type: ignore[union-attr]
             if code not in codes:
-                sheet.assets.append((carried.name_code(code), code, None, None))
+                sheet.assets.append((carried.assign_code_number(code), code, None, None))
         elif ended.opened:
             _open(sheet, carried, at, transaction, ended.opened)
         elif isinstance(transaction, Change) and ended.status == SETTLED:
@@ -180,7 +186,7 @@ def _name_all(sheet: Sheet, carried: Carried, first: int, pairs: Sequence[Pair])
             sheet.spenders[holder] = spenders(transaction.keys, transaction.threshold)
 
 
-def _change(sheet: Sheet, carried: Carried, at: int, change: Change) -> None:
+def _change(sheet: RowBatch, carried: WriterCache, at: int, change: Change) -> None:
     """Add the rows for a settled change to limits, tiers, assets or roles."""
     only_tiers = bool(change.tiers) and not (change.limits or change.assets or change.roles)
     sheet.changes.append((at, int(only_tiers), encode(change)))
@@ -188,10 +194,10 @@ def _change(sheet: Sheet, carried: Carried, at: int, change: Change) -> None:
     for asset in change.assets:
         sheet.founded[asset.code] = asset
         if asset.code not in carried.codes:
-            sheet.assets.append((carried.name_code(asset.code), asset.code, None, None))
+            sheet.assets.append((carried.assign_code_number(asset.code), asset.code, None, None))
 
 
-def _open(sheet: Sheet, carried: Carried, at: int, transaction: Any, account: bytes) -> None:
+def _open(sheet: RowBatch, carried: WriterCache, at: int, transaction: Any, account: bytes) -> None:
     """Add the rows for a newly opened account."""
     number, _ = carried.accounts[account]
     bank = carried.accounts[transaction.account][1]
@@ -203,7 +209,7 @@ def _open(sheet: Sheet, carried: Carried, at: int, transaction: Any, account: by
 
 
 def _numbered(
-    sheet: Sheet, carried: Carried, sides: Iterable[tuple[bytes, str]]
+    sheet: RowBatch, carried: WriterCache, sides: Iterable[tuple[bytes, str]]
 ) -> set[tuple[int, int]]:
     """Return the internal (account, asset) numbers of every entry that these blocks may create."""
     accounts, existing = carried.accounts, carried.existing
@@ -214,7 +220,7 @@ def _numbered(
     return numbered
 
 
-def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pair]) -> None:
+def _write_all(sheet: RowBatch, carried: WriterCache, block: Block, pairs: Sequence[Pair]) -> None:
     """Add the payment and entry rows for a block's transactions.
 
     Nearly all are settled transfers. They are handled inline, because a function call per entry
@@ -242,7 +248,7 @@ def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pai
         last[payer, asset] = number, balance_minor, out_minor
         out = out_minor & LOW, out_minor >> 63
         enter((payer, asset, at, 0, payee, -minor, balance_minor, number, *out))
-        if not number % STRETCH:
+        if not number % CHUNK_ENTRIES:
             sheet.stretches.append((payer, asset, at))
 
         number, balance_minor, out_minor = last[payee, asset]
@@ -251,15 +257,15 @@ def _write_all(sheet: Sheet, carried: Carried, block: Block, pairs: Sequence[Pai
         last[payee, asset] = number, balance_minor, out_minor
         out = out_minor & LOW, out_minor >> 63
         enter((payee, asset, at, 1, payer, minor, balance_minor, number, *out))
-        if not number % STRETCH:
+        if not number % CHUNK_ENTRIES:
             sheet.stretches.append((payee, asset, at))
 
         move((quarter, payer_bank, payee_bank, asset, minor, 0, transfer.settle_by_ms != 0))
-        pay((at, TRANSFER, payer, payee, asset, minor, SETTLED, 0, ended.cause, ended.id, id_end, digest_end, _said(ended.findings), None if transfer.payload_root == ZERO else transfer.payload_root))  # fmt: skip
+        pay((at, TRANSFER, payer, payee, asset, minor, SETTLED, 0, ended.cause, ended.id, id_end, digest_end, _notable_findings(ended.findings), None if transfer.payload_root == ZERO else transfer.payload_root))  # fmt: skip
 
 
 def _write_other(
-    sheet: Sheet, carried: Carried, at: int, quarter: int, pair: Pair, ends: tuple[int, int]
+    sheet: RowBatch, carried: WriterCache, at: int, quarter: int, pair: Pair, ends: tuple[int, int]
 ) -> None:
     """Add the rows for any transaction other than a settled transfer."""
     transaction: Any
@@ -290,7 +296,7 @@ def _write_other(
                 move = quarter, payer_bank, payee_bank, held, amount_minor, 0, False
                 sheet.moves.append(move)
         if waits:
-            begun = Waiting(payer, payer_bank, payee, payee_bank, held, amount_minor, named)
+            begun = HeldPaymentRow(payer, payer_bank, payee, payee_bank, held, amount_minor, named)
             sheet.begun[ended.digest] = begun
             until_ms = transaction.valid_until_ms
             sheet.waits.append(
@@ -320,12 +326,16 @@ def _write_other(
             (quarter, payer_bank, payee_bank, held, amount_minor or 0, reason, False)
         )
     sheet.payments.append(
-        (at, kind, payer, payee, asset, amount_minor, ended.status, reason, ended.cause, ended.id, *ends, _said(ended.findings), named)
+        (at, kind, payer, payee, asset, amount_minor, ended.status, reason, ended.cause, ended.id, *ends, _notable_findings(ended.findings), named)
     )  # fmt: skip
 
 
 def _write_later(
-    sheet: Sheet, carried: Carried, waiting: dict[bytes, Waiting], block: Block, its: _Read
+    sheet: RowBatch,
+    carried: WriterCache,
+    waiting: dict[bytes, HeldPaymentRow],
+    block: Block,
+    its: _DecodedBlock,
 ) -> None:
     """Add the rows for held payments that ended in this block, crediting the payee or refunding the
     payer.
@@ -346,7 +356,7 @@ def _write_later(
         )  # fmt: skip
 
 
-def _said(findings: tuple[Found, ...]) -> bytes | None:
+def _notable_findings(findings: tuple[RawFinding, ...]) -> bytes | None:
     """Return the encoded findings if a rule's result was not ALLOW or 80% of a limit was used, else
     None.
 
@@ -360,8 +370,8 @@ def _said(findings: tuple[Found, ...]) -> bytes | None:
 
 
 def _enter(
-    sheet: Sheet,
-    carried: Carried,
+    sheet: RowBatch,
+    carried: WriterCache,
     place: tuple[int, int, int, int],
     other: int | None,
     received_minor: int,
@@ -378,5 +388,5 @@ def _enter(
     carried.last[place[:2]] = number, balance_minor, out_minor
     out = out_minor & LOW, out_minor >> 63
     sheet.entries.append((*place, other, received_minor, balance_minor, number, *out))
-    if not number % STRETCH:
+    if not number % CHUNK_ENTRIES:
         sheet.stretches.append(place[:3])

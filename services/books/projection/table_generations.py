@@ -14,14 +14,20 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.network_check import check_network
 from tallystick.services.books.projection.address_index import (
+    assign_addresses,
     change_keys,
     first_address,
-    free_addresses,
     spenders,
 )
 from tallystick.services.books.projection.bulk_insert import insert_rows
-from tallystick.services.books.sql_views import let_analyst_read, make_views
-from tallystick.services.books.tables import FORMAT, GENERATIONS, LASTING, Tables, tables_of
+from tallystick.services.books.sql_views import grant_analyst_access, make_views
+from tallystick.services.books.tables import (
+    FORMAT,
+    GENERATIONS,
+    PERMANENT_METADATA,
+    Tables,
+    tables_of,
+)
 
 NEWER: Final = (
     "this database was written by a newer release of Tallystick. Run that release, or configure a "
@@ -32,15 +38,15 @@ OLDER: Final = (
 )
 
 
-def begin_books(connection: Connection, genesis: Genesis) -> None:
+def initialize_books(connection: Connection, genesis: Genesis) -> None:
     """Create the tables of the books database if they do not exist.
 
     Raises `OperationalError` if the database belongs to another network or a newer release. Tables
     from an older release stay readable until `renew` rebuilds them.
     """
     if connection.dialect.name == "postgresql":  # two processes may start at once
-        connection.execute(select(func.pg_advisory_xact_lock(_BEGINNING)))
-    LASTING.create_all(connection)
+        connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
+    PERMANENT_METADATA.create_all(connection)
     known = select(GENERATIONS.c.format, GENERATIONS.c.state)
     found = connection.execute(known.order_by(GENERATIONS.c.format.desc())).first()
     if found is None:
@@ -49,7 +55,7 @@ def begin_books(connection: Connection, genesis: Genesis) -> None:
     check_network(connection, genesis)
     if found.format > FORMAT and found.state == "current":
         raise OperationalError(NEWER)
-    let_analyst_read(connection)
+    grant_analyst_access(connection)
 
 
 def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:
@@ -83,7 +89,7 @@ def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> No
     """Write the banks and their root accounts, in the order of the genesis document."""
     chain = chain_of(genesis_hash(genesis))
     roots = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
-    addresses = free_addresses(
+    addresses = assign_addresses(
         connection, tables, {root: first_address(root, bank.keys) for root, bank in roots.items()}
     )
     rows = [
@@ -99,11 +105,11 @@ def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> No
     )
 
 
-_BEGINNING: Final = int.from_bytes(b"books")
+_INITIALIZATION_LOCK: Final = int.from_bytes(b"books")
 """Id of the PostgreSQL advisory lock that is held while the initial tables are created."""
 
 
-class Standing(NamedTuple):
+class GenerationState(NamedTuple):
     """A table generation's number, format and last indexed block."""
 
     number: int
@@ -112,12 +118,12 @@ class Standing(NamedTuple):
     link: bytes
 
 
-def standing(connection: Connection, number: int | None = None) -> Standing | None:
+def generation_state(connection: Connection, number: int | None = None) -> GenerationState | None:
     """Return the state of a generation (default: the current one), or None if it does not exist.
 
     In a write transaction, the row stays locked until the transaction ends.
     """
     chosen = GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
-    columns = select(*(GENERATIONS.c[name] for name in Standing._fields))
+    columns = select(*(GENERATIONS.c[name] for name in GenerationState._fields))
     found = connection.execute(columns.where(chosen).with_for_update()).one_or_none()
-    return None if found is None else Standing(*found)
+    return None if found is None else GenerationState(*found)

@@ -12,9 +12,9 @@ from sqlalchemy import Connection, Integer, bindparam, column, func, select, val
 from tallystick.services.books.projection.bank_holdings import last_holdings
 from tallystick.services.books.tables import Tables
 
-REMEMBERED_MAX: Final = 100_000
+CACHED_MAX: Final = 100_000
 """Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
-ASKED_AT_ONCE: Final = 500
+LOOKUP_BATCH: Final = 500
 NO_ASSET: Final = 0
 """The asset number used in `entries` for all invalid asset codes."""
 
@@ -26,7 +26,7 @@ NOTHING: Final[Last] = (0, 0, 0)
 
 
 @dataclass(slots=True)
-class Carried:
+class WriterCache:
     """The block writer's cached state for one table generation, valid as of the block with hash
     `link`.
     """
@@ -67,7 +67,7 @@ class Carried:
         self.codes = dict(self.existing)
         self.holdings = last_holdings(connection, self.tables)
 
-    def name_account(self, account: bytes) -> int:
+    def assign_account_number(self, account: bytes) -> int:
         """Assign an internal number to a newly seen account. Its bank is unknown until it is
         opened.
         """
@@ -75,7 +75,7 @@ class Carried:
         self.accounts[account] = number, None
         return number
 
-    def name_code(self, code: str) -> int:
+    def assign_code_number(self, code: str) -> int:
         """Assign an internal number to a newly seen asset code."""
         number, self.codes_next = self.codes_next, self.codes_next + 1
         self.codes[code] = number
@@ -86,9 +86,9 @@ class Carried:
         self.serials[bank] += 1
         return self.serials[bank]
 
-    def know_accounts(self, connection: Connection, wanted: Iterable[bytes]) -> None:
+    def load_accounts(self, connection: Connection, wanted: Iterable[bytes]) -> None:
         """Load the accounts in `wanted` that are not cached. Accounts without a row are skipped."""
-        if len(self.accounts) > REMEMBERED_MAX:
+        if len(self.accounts) > CACHED_MAX:
             self.accounts.clear()
         table = self.tables.accounts
         statement = select(table.c.account, table.c.number, table.c.participant).where(
@@ -98,9 +98,9 @@ class Carried:
             for account, number, participant in connection.execute(statement, {"wanted": some}):
                 self.accounts[account] = number, participant
 
-    def know_codes(self, connection: Connection, wanted: Iterable[str]) -> None:
+    def load_codes(self, connection: Connection, wanted: Iterable[str]) -> None:
         """Load the asset codes in `wanted` that are not cached. Codes without a row are skipped."""
-        if len(self.codes) > REMEMBERED_MAX:
+        if len(self.codes) > CACHED_MAX:
             self.codes = dict(self.existing)
         table = self.tables.assets
         statement = select(table.c.code, table.c.number).where(
@@ -110,9 +110,9 @@ class Carried:
             for code, number in connection.execute(statement, {"wanted": some}):
                 self.codes[code] = number
 
-    def know_last(self, connection: Connection, wanted: Iterable[tuple[int, int]]) -> None:
+    def load_last_entries(self, connection: Connection, wanted: Iterable[tuple[int, int]]) -> None:
         """Load the latest running totals for the (account, asset) pairs that are not cached."""
-        if len(self.last) > REMEMBERED_MAX:
+        if len(self.last) > CACHED_MAX:
             self.last.clear()
         for some in _in_parts([each for each in wanted if each not in self.last]):
             for account, asset, number, balance_minor, *out in connection.execute(
@@ -125,8 +125,8 @@ class Carried:
 
 
 def _in_parts(wanted: list[Any]) -> Iterable[list[Any]]:
-    for begin in range(0, len(wanted), ASKED_AT_ONCE):
-        yield wanted[begin : begin + ASKED_AT_ONCE]
+    for begin in range(0, len(wanted), LOOKUP_BATCH):
+        yield wanted[begin : begin + LOOKUP_BATCH]
 
 
 def _last_entries(tables: Tables, wanted: Sequence[tuple[int, int]]) -> Any:

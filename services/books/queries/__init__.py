@@ -1,12 +1,12 @@
 """Queries of the books service, shared by the HTTP API, the event streams and the web pages.
 
-Each query is a plain function whose first argument is a read snapshot (`Look`).
+Each query is a plain function whose first argument is a read snapshot (`ReadSnapshot`).
 """
 
 from tallystick.services.books.queries.account_balances import (
-    HeldAccount,
-    WantedAccounts,
-    held_accounts,
+    AccountQuery,
+    AccountWithBalances,
+    accounts_with_balances,
 )
 from tallystick.services.books.queries.account_history import balances, history
 from tallystick.services.books.queries.account_lookup import (
@@ -15,50 +15,54 @@ from tallystick.services.books.queries.account_lookup import (
     near_limits,
     usage,
 )
-from tallystick.services.books.queries.active_limits import asset_codes, limits_now
+from tallystick.services.books.queries.active_limits import asset_codes, current_limits
 from tallystick.services.books.queries.bank_positions import positions, supplies
-from tallystick.services.books.queries.bank_totals import flows, refusals, throughput
-from tallystick.services.books.queries.filters import LIMIT_MAX, Wanted
-from tallystick.services.books.queries.governance_changes import WantedChanges, decisions, roles_now
+from tallystick.services.books.queries.bank_totals import flows, rejection_counts, throughput
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.governance_changes import (
+    ChangeQuery,
+    current_roles,
+    governance_changes_page,
+)
 from tallystick.services.books.queries.network_status import alarms, members
-from tallystick.services.books.queries.payments import entries, payment, payments, touched
-from tallystick.services.books.queries.periods import Period, between, height_at, period_of
+from tallystick.services.books.queries.payments import affected_accounts, entries, payment, payments
+from tallystick.services.books.queries.periods import Period, height_at, period_between, period_of
 from tallystick.services.books.queries.point_in_time import as_of
 from tallystick.services.books.queries.statements import curve, statement
 
 __all__ = [
     "LIMIT_MAX",
-    "HeldAccount",
+    "AccountQuery",
+    "AccountWithBalances",
+    "ChangeQuery",
+    "PaymentQuery",
     "Period",
-    "Wanted",
-    "WantedAccounts",
-    "WantedChanges",
     "accounts_of",
+    "accounts_with_balances",
+    "affected_accounts",
     "alarms",
     "allowance",
     "as_of",
     "asset_codes",
     "balances",
-    "between",
+    "current_limits",
+    "current_roles",
     "curve",
-    "decisions",
     "entries",
     "flows",
+    "governance_changes_page",
     "height_at",
-    "held_accounts",
     "history",
-    "limits_now",
     "members",
     "near_limits",
     "payment",
     "payments",
+    "period_between",
     "period_of",
     "positions",
-    "refusals",
-    "roles_now",
+    "rejection_counts",
     "statement",
     "supplies",
     "throughput",
-    "touched",
     "usage",
 ]

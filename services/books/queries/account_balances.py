@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, Select, and_, func, or_, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_of
+from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.queries.account_history import balances
 from tallystick.services.books.queries.account_lookup import accounts_of
 from tallystick.services.books.queries.name_lookup import (
@@ -18,7 +18,7 @@ from tallystick.services.books.queries.name_lookup import (
     bank_name,
     tier_at,
 )
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, KnownAccount
 from tallystick.services.books.visibility import Viewer
 
@@ -27,7 +27,7 @@ SORTED_MAX: Final = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class WantedAccounts:
+class AccountQuery:
     """Filters and paging for the account list. A filter that is None matches every account."""
 
     bank: int | None = None
@@ -41,14 +41,16 @@ class WantedAccounts:
 
 
 @dataclass(frozen=True, slots=True)
-class HeldAccount:
+class AccountWithBalances:
     """An account and its balances."""
 
     known: KnownAccount
     balances: tuple[Balance, ...]
 
 
-def held_accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> tuple[HeldAccount, ...]:
+def accounts_with_balances(
+    look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery
+) -> tuple[AccountWithBalances, ...]:
     """Return one page of the accounts that the viewer may read, with their balances.
 
     Raises `Refused(OVERSIZED)` if there are too many accounts to sort by balance.
@@ -56,14 +58,16 @@ def held_accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> tuple[H
     if wanted.asset is None:
         known = accounts_of(look, viewer, wanted.bank, wanted.after, wanted.limit)
         return tuple(
-            HeldAccount(each, _some(balances(look, viewer, each.account, look.as_of.height)))
+            AccountWithBalances(
+                each, _nonzero(balances(look, viewer, each.account, look.as_of.height))
+            )
             for each in known
         )
     number = asset_number(look, wanted.asset)
     asset = assets(look, [number])[number]
-    rows = look.connection.execute(_richest(look, viewer, wanted, number)).all()
+    rows = look.connection.execute(_select_by_balance(look, viewer, wanted, number)).all()
     return tuple(
-        HeldAccount(
+        AccountWithBalances(
             KnownAccount(
                 row.account, row.participant, bank_name(look, row.participant), row.serial, row.tier
             ),
@@ -73,11 +77,13 @@ def held_accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> tuple[H
     )
 
 
-def _some(held: Sequence[Balance]) -> tuple[Balance, ...]:
+def _nonzero(held: Sequence[Balance]) -> tuple[Balance, ...]:
     return tuple(each for each in held if each.balance_minor)
 
 
-def _richest(look: Look, viewer: Viewer, wanted: WantedAccounts, asset: int) -> Select[Any]:
+def _select_by_balance(
+    look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery, asset: int
+) -> Select[Any]:
     """Build the query for the accounts with the largest balances in an asset."""
     accounts, entries = look.tables.accounts.c, look.tables.entries.c
     within = _within(look, viewer, wanted.bank)
@@ -93,7 +99,7 @@ def _richest(look: Look, viewer: Viewer, wanted: WantedAccounts, asset: int) -> 
         .where(
             entries.account == accounts.number,
             entries.asset == asset,
-            entries.position <= last_of(look.as_of.height),
+            entries.position <= last_position_in(look.as_of.height),
         )
         .order_by(entries.position.desc(), entries.side.desc())
         .limit(1)
@@ -122,10 +128,10 @@ def _richest(look: Look, viewer: Viewer, wanted: WantedAccounts, asset: int) -> 
     return chosen.order_by(held.c.minor.desc(), held.c.number).limit(wanted.limit)
 
 
-def _within(look: Look, viewer: Viewer, bank: int | None) -> Sequence[ColumnElement[bool]]:
+def _within(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that match the accounts the viewer may read, optionally of one bank."""
     accounts = look.tables.accounts.c
-    found: list[ColumnElement[bool]] = [accounts.opened <= last_of(look.as_of.height)]
+    found: list[ColumnElement[bool]] = [accounts.opened <= last_position_in(look.as_of.height)]
     if viewer.is_customer:
         found.append(accounts.account.in_(sorted(viewer.accounts)))
     elif not viewer.everything:

@@ -6,9 +6,9 @@ from sqlalchemy import ColumnElement
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_of, place_at
-from tallystick.services.books.queries.filter_sql import fitting
-from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.queries.filter_sql import filter_conditions
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYER,
     assets_held,
@@ -17,23 +17,28 @@ from tallystick.services.books.queries.index_ranges import (
     side_range,
     unsettled,
 )
-from tallystick.services.books.queries.index_scan import FoundRows, Range, search, span_of
+from tallystick.services.books.queries.index_scan import FoundRows, IndexRange, search, span_of
 from tallystick.services.books.queries.name_lookup import (
     account_number,
     asset_number,
     assets,
-    own_account,
+    require_readable_account,
 )
-from tallystick.services.books.queries.page_cache import LINES, Since, is_quiet, page_of
-from tallystick.services.books.queries.running_totals import standing
-from tallystick.services.books.queries.totals_cache import BALANCES, sums_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.page_cache import (
+    LINES,
+    CachedAt,
+    cached_page,
+    has_no_activity_since,
+)
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.queries.totals_cache import BALANCES, cached_sums
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, Line, Page
 from tallystick.services.books.visibility import Viewer
 
 
 def balances(
-    look: Look, viewer: Viewer, account: bytes, at: int | None = None
+    look: ReadSnapshot, viewer: Viewer, account: bytes, at: int | None = None
 ) -> tuple[Balance, ...]:
     """Return the account's balances after block `at` (default: the latest block), sorted by asset
     code.
@@ -41,50 +46,54 @@ def balances(
     Includes every asset that the account has ever used. Raises `Refused(NOT_READY)` if the block
     has not been indexed yet.
     """
-    number = own_account(look, viewer, account)
-    height = height_of(look, at)
+    number = require_readable_account(look, viewer, account)
+    height = resolve_height(look, at)
 
     def compute() -> tuple[Balance, ...]:
         found = []
         for asset, named in assets(look, assets_held(look, number)).items():
-            then = standing(look, number, asset, last_of(height))
+            then = running_totals_at(look, number, asset, last_position_in(height))
             since = None if then.position is None else place_at(then.position)
             found.append(Balance(named, then.balance_minor, since))
         return tuple(sorted(found, key=lambda balance: balance.asset.code))
 
-    return sums_of(look, (account, number), ("balances",), height, BALANCES, compute)
+    return cached_sums(look, (account, number), ("balances",), height, BALANCES, compute)
 
 
-def history(look: Look, viewer: Viewer, account: bytes, wanted: Wanted) -> Page[Line]:
+def history(look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery) -> Page[Line]:
     """Return one page of an account's history across all its assets, oldest or newest first.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if the viewer may not read the account.
     """
-    return _lines(look, viewer, {account: own_account(look, viewer, account)}, wanted)
+    return _lines(look, viewer, {account: require_readable_account(look, viewer, account)}, wanted)
 
 
-def own_entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
+def own_entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
     """Return one page of the combined history of the accounts listed in a customer's token."""
     accounts = {account: account_number(look, account) for account in sorted(viewer.accounts)}
     return _lines(look, viewer, accounts, wanted)
 
 
-def _lines(look: Look, viewer: Viewer, accounts: Mapping[bytes, int], wanted: Wanted) -> Page[Line]:
+def _lines(
+    look: ReadSnapshot, viewer: Viewer, accounts: Mapping[bytes, int], wanted: PaymentQuery
+) -> Page[Line]:
     numbers = tuple(accounts.values())
 
-    def find(part: Wanted) -> FoundRows:
+    def find(part: PaymentQuery) -> FoundRows:
         ranges = ranges_of(look, viewer, numbers, part)
         return search(look, ranges, span_of(look, viewer, part), part)
 
-    def holds(kept: Since) -> bool | None:
-        return True if is_quiet(look, numbers, kept.height) else None
+    def holds(kept: CachedAt) -> bool | None:
+        return True if has_no_activity_since(look, numbers, kept.height) else None
 
-    return page_of(look, viewer, LINES, tuple(accounts), wanted, find, holds)
+    return cached_page(look, viewer, LINES, tuple(accounts), wanted, find, holds)
 
 
-def ranges_of(look: Look, viewer: Viewer, accounts: tuple[int, ...], wanted: Wanted) -> list[Range]:
+def ranges_of(
+    look: ReadSnapshot, viewer: Viewer, accounts: tuple[int, ...], wanted: PaymentQuery
+) -> list[IndexRange]:
     """Return the index ranges that contain these accounts' entries matching the query."""
-    conditions = fitting(look, viewer, wanted)
+    conditions = filter_conditions(look, viewer, wanted)
     if conditions is None:
         return []
     payments = look.tables.payments.c
@@ -104,7 +113,9 @@ def ranges_of(look: Look, viewer: Viewer, accounts: tuple[int, ...], wanted: Wan
     ]
 
 
-def _with(look: Look, wanted: Wanted, other: ColumnElement[int]) -> list[ColumnElement[bool]]:
+def _with(
+    look: ReadSnapshot, wanted: PaymentQuery, other: ColumnElement[int]
+) -> list[ColumnElement[bool]]:
     """Return the SQL conditions for the counterparty filter, or an empty list if it is not set."""
     if wanted.other is None:
         return []
@@ -113,7 +124,7 @@ def _with(look: Look, wanted: Wanted, other: ColumnElement[int]) -> list[ColumnE
     return [of_bank(look, other, wanted.other)]
 
 
-def height_of(look: Look, at: int | None) -> int:
+def resolve_height(look: ReadSnapshot, at: int | None) -> int:
     """Return `at`, or the latest height if `at` is None.
 
     Raises `Refused(NOT_READY)` if the block has not been indexed yet.

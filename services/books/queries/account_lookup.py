@@ -17,19 +17,19 @@ from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.cursor import first_of, last_of
-from tallystick.services.books.queries.active_limits import limits_now
+from tallystick.services.books.cursor import first_position_in, last_position_in
+from tallystick.services.books.queries.active_limits import current_limits
 from tallystick.services.books.queries.index_ranges import assets_held, of_bank
 from tallystick.services.books.queries.name_lookup import (
     assets,
     bank_name,
-    own_account,
     parties,
+    require_readable_account,
     tier_at,
 )
 from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.queries.running_totals import standing
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import known_findings
 from tallystick.services.books.view_models import KnownAccount, Usage
 from tallystick.services.books.visibility import Viewer
@@ -43,7 +43,7 @@ NEAR: Final = Fraction(4, 5)
 
 
 def accounts_of(
-    look: Look,
+    look: ReadSnapshot,
     viewer: Viewer,
     participant: int | None = None,
     after: bytes | None = None,
@@ -84,7 +84,7 @@ def accounts_of(
     return tuple(found)
 
 
-def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
+def _known(look: ReadSnapshot, ids: Iterable[bytes]) -> list[KnownAccount]:
     """Return the accounts among `ids` that exist, sorted by id."""
     columns = look.tables.accounts.c
     rows = look.connection.execute(
@@ -92,7 +92,7 @@ def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
         .where(
             columns.account.in_(list(ids)),
             columns.participant.is_not(None),
-            columns.opened <= last_of(look.as_of.height),
+            columns.opened <= last_position_in(look.as_of.height),
         )
         .order_by(columns.account)
     )
@@ -102,12 +102,12 @@ def _known(look: Look, ids: Iterable[bytes]) -> list[KnownAccount]:
     ]
 
 
-def usage(look: Look, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
+def usage(look: ReadSnapshot, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
     """Return the account's limit usage for each asset that it has ever held.
 
     Returns an empty tuple for a customer's token, because AML data is visible only to the bank.
     """
-    number = own_account(look, viewer, account)
+    number = require_readable_account(look, viewer, account)
     if viewer.is_customer:
         return ()
     held = assets(look, assets_held(look, number))
@@ -115,32 +115,32 @@ def usage(look: Look, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
     return tuple(sorted(found, key=lambda each: each.asset.code))
 
 
-def allowance(look: Look, viewer: Viewer, account: bytes, code: str) -> Usage | None:
+def allowance(look: ReadSnapshot, viewer: Viewer, account: bytes, code: str) -> Usage | None:
     """Return how much of an asset the account may still send, or None if it has never held the
     asset.
 
     Customers may see this too: both limits are public, and the totals are their own payments.
     """
-    number = own_account(look, viewer, account)
+    number = require_readable_account(look, viewer, account)
     held = assets(look, assets_held(look, number))
     wanted = [(number, asset) for asset, found in held.items() if found.code == code]
     return next(_usages(look, wanted), None)
 
 
-def near_limits(look: Look, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...]:
+def near_limits(look: ReadSnapshot, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...]:
     """Return the accounts that have used at least 80% of their 24-hour limit, highest usage first.
 
     Candidates come from the newest `NOTED_MAX` payments with AML findings.
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    found = list(_usages(look, _noted(look, viewer, 2 * limit)))
+    found = list(_usages(look, _near_limit_candidates(look, viewer, 2 * limit)))
     near = [each for each in found if _share(each.used_minor, each.limit_minor) >= NEAR]
     near.sort(key=lambda each: _share(each.used_minor, each.limit_minor), reverse=True)
     return tuple(near[:limit])
 
 
-def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
+def _near_limit_candidates(look: ReadSnapshot, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
     """Return (account, asset) for payers that were near a limit in the last 24 hours, nearest
     first.
     """
@@ -149,7 +149,7 @@ def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
         select(payments.position, payments.payer, payments.asset, payments.findings)
         .where(
             payments.findings.is_not(None),
-            payments.position.between(_since(look), last_of(look.as_of.height)),
+            payments.position.between(_window_start(look), last_position_in(look.as_of.height)),
         )
         .order_by(payments.position.desc())
         .limit(NOTED_MAX)
@@ -167,7 +167,7 @@ def _noted(look: Look, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
     return sorted(nearest, key=lambda pair: nearest[pair], reverse=True)[:limit]
 
 
-def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
+def _usages(look: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
     """Yield the limit usage of each (account, asset) pair, as it would apply to the next
     payment.
     """
@@ -176,13 +176,13 @@ def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
         parties(look, {each for each, _ in pairs}),
         assets(look, {each for _, each in pairs}),
     )
-    rules = rules_of(limits_now(look))
-    time_ms, since = look.as_of.time_ms, _since(look)
+    rules = rules_of(current_limits(look))
+    time_ms, since = look.as_of.time_ms, _window_start(look)
     tiers = _tiers(look, people)
     for account, asset in pairs:
-        now = standing(look, account, asset, last_of(look.as_of.height))
-        sent_minor = now.sent_since(standing(look, account, asset, since - 1))
-        sent_minor -= _set_aside(look, account, asset, since)
+        now = running_totals_at(look, account, asset, last_position_in(look.as_of.height))
+        sent_minor = now.sent_since(running_totals_at(look, account, asset, since - 1))
+        sent_minor -= _held_total(look, account, asset, since)
         window = Window(hour_of(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
         left = headroom(rules, tiers[account], window, codes[asset].code, time_ms)
         yield Usage(
@@ -195,7 +195,7 @@ def _usages(look: Look, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
         )
 
 
-def _set_aside(look: Look, account: int, asset: int, since: int) -> int:
+def _held_total(look: ReadSnapshot, account: int, asset: int, since: int) -> int:
     """Return the total of the account's payments held for review since position `since`.
 
     Held payments are reviewed manually, so they never count toward a limit, whatever their outcome.
@@ -205,13 +205,13 @@ def _set_aside(look: Look, account: int, asset: int, since: int) -> int:
         select(waits.amount_minor).where(
             waits.payer == account,
             waits.asset == asset,
-            waits.position.between(since, last_of(look.as_of.height)),
+            waits.position.between(since, last_position_in(look.as_of.height)),
         )
     )
     return sum(amounts)
 
 
-def _tiers(look: Look, numbers: Iterable[int]) -> dict[int, int]:
+def _tiers(look: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:
     columns = look.tables.accounts.c
     rows = look.connection.execute(
         select(columns.number, tier_at(look)).where(columns.number.in_(list(numbers)))
@@ -219,10 +219,10 @@ def _tiers(look: Look, numbers: Iterable[int]) -> dict[int, int]:
     return {number: tier or 0 for number, tier in rows}
 
 
-def _since(look: Look) -> int:
+def _window_start(look: ReadSnapshot) -> int:
     """Return the first position in the rolling 24-hour window."""
     begin_ms = (hour_of(look.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
-    return first_of(height_at(look, begin_ms - 1) + 1)
+    return first_position_in(height_at(look, begin_ms - 1) + 1)
 
 
 def _share(used_minor: int, limit_minor: int | None) -> Fraction:

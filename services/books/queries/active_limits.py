@@ -16,14 +16,14 @@ from tallystick.network.wire.errors import broken
 from tallystick.network.wire.genesis import RuleEntry
 from tallystick.network.wire.transactions import Change
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.cursor import INDEX_BITS, last_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import INDEX_BITS, last_position_in
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
 _REMEMBERED: Final = 16
 
 
-class Settled(NamedTuple):
+class SettledChange(NamedTuple):
     """A settled governance change and its ledger position."""
 
     position: int
@@ -35,7 +35,7 @@ class Settled(NamedTuple):
         return self.position >> INDEX_BITS
 
 
-def limits_now(look: Look, viewer: Viewer | None = None) -> tuple[Limit, ...]:
+def current_limits(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[Limit, ...]:
     """Return the AML limits that apply to the next block. Limits are public, so any viewer may see
     them.
     """
@@ -43,7 +43,7 @@ def limits_now(look: Look, viewer: Viewer | None = None) -> tuple[Limit, ...]:
     return limits_by_height(look)(look.as_of.height + 1)
 
 
-def limits_by_height(look: Look) -> Callable[[int], tuple[Limit, ...]]:
+def limits_by_height(look: ReadSnapshot) -> Callable[[int], tuple[Limit, ...]]:
     """Return a function that maps a block height to the AML limits in force in that block.
 
     The changes are read only once.
@@ -52,27 +52,27 @@ def limits_by_height(look: Look) -> Callable[[int], tuple[Limit, ...]]:
 
     def limits_at(height: int) -> tuple[Limit, ...]:
         before = tuple(each for each in changes if each.height < height)
-        return in_force(_decided(look.genesis.rules, before), height)
+        return in_force(_limits_after_changes(look.genesis.rules, before), height)
 
     return limits_at
 
 
-def limits_of_any_format(look: Look) -> tuple[Limit, ...]:
-    """Return the same limits as `limits_now`, but also support tables written by earlier releases.
+def limits_of_any_format(look: ReadSnapshot) -> tuple[Limit, ...]:
+    """Return the same limits as `current_limits`, but also support tables written by earlier releases.
 
     This reads all changes, including tier changes.
     """
     changes = look.tables.changes.c
     rows = look.connection.execute(
         select(changes.position, changes.body)
-        .where(changes.position <= end_of(look))
+        .where(changes.position <= last_position(look))
         .order_by(changes.position)
     )
-    settled = tuple(Settled(row.position, change_in(row.body)) for row in rows)
-    return in_force(_decided(look.genesis.rules, settled), look.as_of.height + 1)
+    settled = tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
+    return in_force(_limits_after_changes(look.genesis.rules, settled), look.as_of.height + 1)
 
 
-def asset_codes(look: Look, viewer: Viewer | None = None) -> tuple[str, ...]:
+def asset_codes(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[str, ...]:
     """Return the codes of all assets, including those added after genesis."""
     del viewer
     added = (
@@ -84,7 +84,7 @@ def asset_codes(look: Look, viewer: Viewer | None = None) -> tuple[str, ...]:
     return tuple(sorted({*(asset.code for asset in look.genesis.assets), *added}))
 
 
-def rule_changes(look: Look) -> tuple[Settled, ...]:
+def rule_changes(look: ReadSnapshot) -> tuple[SettledChange, ...]:
     """Return all governance changes except tier-only ones, in ledger order.
 
     Includes changes after the snapshot's height.
@@ -94,11 +94,11 @@ def rule_changes(look: Look) -> tuple[Settled, ...]:
     rows = look.connection.execute(
         select(changes.position, changes.body).where(few).order_by(changes.position)
     )
-    return tuple(Settled(row.position, change_in(row.body)) for row in rows)
+    return tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
 
 
 @lru_cache(maxsize=1_024)
-def change_in(body: bytes) -> Change:
+def decode_change(body: bytes) -> Change:
     """Decode a governance change from its signed bytes."""
     change = decode_canonical(body)
     return (
@@ -109,21 +109,23 @@ def change_in(body: bytes) -> Change:
 
 
 @lru_cache(maxsize=_REMEMBERED)
-def _decided(rules: tuple[RuleEntry, ...], changes: tuple[Settled, ...]) -> tuple[Limit, ...]:
-    limits = founded(rules)
+def _limits_after_changes(
+    rules: tuple[RuleEntry, ...], changes: tuple[SettledChange, ...]
+) -> tuple[Limit, ...]:
+    limits = genesis_limits(rules)
     for settled in changes:
         if settled.change.limits:
             limits = limits_after(limits, settled.change, settled.height)
     return limits
 
 
-def founded(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
+def genesis_limits(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
     """Return the initial limits defined in the genesis document."""
     return tuple(
         Limit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor) for rule in rules
     )
 
 
-def end_of(look: Look) -> int:
+def last_position(look: ReadSnapshot) -> int:
     """Return the last ledger position that the snapshot includes."""
-    return last_of(look.as_of.height)
+    return last_position_in(look.as_of.height)

@@ -11,19 +11,19 @@ from sqlalchemy import func, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.cursor import first_of, last_of
+from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.queries.active_limits import rule_changes
 from tallystick.services.books.queries.index_ranges import issued
 from tallystick.services.books.queries.name_lookup import account_number, assets, bank_name
 from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.queries.running_totals import standing
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Position, Supply
 from tallystick.services.books.visibility import Viewer
 
 
-def positions(look: Look, viewer: Viewer, bank: int | None = None) -> tuple[Position, ...]:
+def positions(look: ReadSnapshot, viewer: Viewer, bank: int | None = None) -> tuple[Position, ...]:
     """Return each visible bank's total balance per asset across all its accounts, optionally for
     one bank.
     """
@@ -39,13 +39,13 @@ def positions(look: Look, viewer: Viewer, bank: int | None = None) -> tuple[Posi
         if wanted and participant not in wanted:
             continue
         root = account_number(look, account_id(chain, ParticipantId(participant), 0))
-        own = standing(look, root, asset, last_of(look.as_of.height))
+        own = running_totals_at(look, root, asset, last_position_in(look.as_of.height))
         name = bank_name(look, participant)
         found.append(Position(participant, name, codes[asset], balance_minor, own.balance_minor))
     return tuple(sorted(found, key=lambda each: (each.asset.code, each.participant)))
 
 
-def supplies(look: Look, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
+def supplies(look: ReadSnapshot, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
     """Return each asset's supply, its issuer and the amount issued since `since_ms`. Supervisors
     only.
     """
@@ -77,7 +77,7 @@ def supplies(look: Look, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
     return tuple(sorted(found, key=lambda each: each.asset.code))
 
 
-def _held(look: Look) -> Mapping[tuple[int, int], int]:
+def _held(look: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     """Return the total balance for each (bank, asset), using one index seek per pair."""
     holdings, banks, table = look.tables.holdings.c, look.tables.banks, look.tables.assets
     balance = (
@@ -99,9 +99,12 @@ def _held(look: Look) -> Mapping[tuple[int, int], int]:
     return {(row.number, row.asset): row.minor for row in rows if row.minor is not None}
 
 
-def _issued_since(look: Look, numbers: Iterable[int], since_ms: int) -> Mapping[int, int]:
+def _issued_since(look: ReadSnapshot, numbers: Iterable[int], since_ms: int) -> Mapping[int, int]:
     payments = look.tables.payments.c
-    first, last = first_of(height_at(look, since_ms - 1) + 1), last_of(look.as_of.height)
+    first, last = (
+        first_position_in(height_at(look, since_ms - 1) + 1),
+        last_position_in(look.as_of.height),
+    )
     return {
         number: int(
             look.connection.scalar(

@@ -16,24 +16,24 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.projection.bank_flows import QUARTER_MS, SETTLED
 from tallystick.services.books.queries.name_lookup import asset_number, assets, bank_name
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.view_models import Flow, Quarter, Refusals
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import Flow, RejectionCount, ThroughputInterval
 from tallystick.services.books.visibility import Viewer
 
 DAYS_MAX: Final = 7
 """Maximum length of a period, in days."""
-USUAL_DAYS: Final = 7
+BASELINE_DAYS: Final = 7
 """Number of preceding days that are averaged to get the baseline."""
 _DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
 
 
-def flows(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
+def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
     """Return what each bank sent and received of each asset between two times, sorted by asset and bank."""
     table = look.tables.flows.c
     rows = look.connection.execute(
         select(look.tables.flows)
-        .where(*_seen(look, viewer), *_within(look, from_ms, to_ms), table.asset != 0)
+        .where(*_visible_banks(look, viewer), *_within(look, from_ms, to_ms), table.asset != 0)
         .order_by(table.asset, table.bank, table.quarter)
     ).all()
     codes = assets(look, {row.asset for row in rows})
@@ -78,14 +78,14 @@ def _liquidity_max(quarters: Iterable[Row[Any]]) -> int:
 
 
 def throughput(
-    look: Look, viewer: Viewer, asset: str, from_ms: int, to_ms: int
-) -> tuple[Quarter, ...]:
+    look: ReadSnapshot, viewer: Viewer, asset: str, from_ms: int, to_ms: int
+) -> tuple[ThroughputInterval, ...]:
     """Return the settled volume of an asset per 15-minute interval, omitting empty intervals."""
     table = look.tables.flows.c
     rows = look.connection.execute(
         select(table.quarter, table.out_minor, table.payments)
         .where(
-            *_seen(look, viewer),
+            *_visible_banks(look, viewer),
             *_within(look, from_ms, to_ms),
             table.asset == asset_number(look, asset),
             table.reason == SETTLED,
@@ -94,7 +94,7 @@ def throughput(
         .order_by(table.quarter)
     ).all()
     return tuple(
-        Quarter(
+        ThroughputInterval(
             quarter * QUARTER_MS,
             sum(row.out_minor for row in its),
             sum(row.payments for row in its),
@@ -107,7 +107,9 @@ def _quarter_of(row: Row[Any, Any, Any]) -> int:
     return int(row.quarter)
 
 
-def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refusals, ...]:
+def rejection_counts(
+    look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int
+) -> tuple[RejectionCount, ...]:
     """Count the payments that did not settle, by reason and asset, most frequent first.
 
     Each count comes with the baseline for the same time of day.
@@ -116,8 +118,8 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
     low, high = from_ms // QUARTER_MS, -(-min(to_ms, look.as_of.time_ms + 1) // QUARTER_MS)
     rows = look.connection.execute(
         select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
-            *_seen(look, viewer),
-            *_within(look, from_ms, to_ms, USUAL_DAYS),
+            *_visible_banks(look, viewer),
+            *_within(look, from_ms, to_ms, BASELINE_DAYS),
             table.reason != SETTLED,
         )
     ).all()
@@ -132,12 +134,12 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
         elif (row.quarter - low) % _DAY_QUARTERS < high - low:
             usual[key] += row.payments
     found = [
-        Refusals(
+        RejectionCount(
             reason=BY_NUMBER[reason],
             asset=codes.get(asset),
             payments=now[reason, asset][0],
             asked_minor=now[reason, asset][1],
-            usual=usual[reason, asset] / USUAL_DAYS,
+            usual=usual[reason, asset] / BASELINE_DAYS,
         )
         for reason, asset in now.keys() | usual.keys()
         if reason in BY_NUMBER  # skip reasons added by a later release
@@ -147,7 +149,7 @@ def refusals(look: Look, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Refu
     )
 
 
-def _seen(look: Look, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
+def _visible_banks(look: ReadSnapshot, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that match only the banks whose totals the viewer may see."""
     if viewer.everything:
         return ()
@@ -156,7 +158,7 @@ def _seen(look: Look, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
 
 
 def _within(
-    look: Look, from_ms: int, to_ms: int, days_before: int = 0
+    look: ReadSnapshot, from_ms: int, to_ms: int, days_before: int = 0
 ) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions for the 15-minute intervals of a period and the `days_before` days
     before it.

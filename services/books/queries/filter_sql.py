@@ -1,4 +1,4 @@
-"""Translates query filters (`Wanted`) and visibility rules into SQL conditions on payments.
+"""Translates query filters (`PaymentQuery`) and visibility rules into SQL conditions on payments.
 
 Each row is checked again before it is shown, but the SQL conditions are still required: a search
 for hidden data must match nothing, or the number of results would leak it.
@@ -6,13 +6,15 @@ for hidden data must match nothing, or the number of results would leak it.
 
 from sqlalchemy import ColumnElement, and_, or_
 
-from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import issued, of_bank, settled
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import RULED, Viewer
 
 
-def fitting(look: Look, viewer: Viewer, wanted: Wanted) -> list[ColumnElement[bool]] | None:
+def filter_conditions(
+    look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery
+) -> list[ColumnElement[bool]] | None:
     """Return SQL conditions for the status, reason, amount and payer's bank, or None if nothing can
     match.
 
@@ -37,7 +39,7 @@ def fitting(look: Look, viewer: Viewer, wanted: Wanted) -> list[ColumnElement[bo
     return conditions
 
 
-def known_to(look: Look, viewer: Viewer) -> list[ColumnElement[bool]]:
+def visibility_conditions(look: ReadSnapshot, viewer: Viewer) -> list[ColumnElement[bool]]:
     """Return SQL conditions that match only the payments the viewer may see.
 
     A bank sees the payments that its accounts sent or received. A supervisor sees all payments.

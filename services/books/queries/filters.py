@@ -20,7 +20,7 @@ LIMIT_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class PaymentQuery:
     """The filters and paging options of a payment query.
 
     Raises `Refused(BAD_REQUEST)` if a value is out of range.
@@ -74,7 +74,7 @@ class Wanted:
         """Whether the query matches only payments that did not settle."""
         return self.reason is not None or self.status not in (None, Status.SETTLED)
 
-    def next(self, page: Page[Any]) -> "Wanted | None":
+    def next(self, page: Page[Any]) -> "PaymentQuery | None":
         """Return the query for the page after `page`, or None if there are no more results.
 
         This also continues a search that stopped at its scan limit.

@@ -1,6 +1,6 @@
 """Queries for fraud alerts, their dispositions and the health of the fraud service.
 
-The visibility rules (`SEEN`) decide who may see an alert. An alert is never a field of a payment,
+The visibility rules (`VISIBLE_DETAILS`) decide who may see an alert. An alert is never a field of a payment,
 so it cannot appear in a stream, webhook, export or cache. The fraud service computes the scores and
 fills these tables.
 """
@@ -15,27 +15,27 @@ from sqlalchemy import ColumnElement, Connection, and_, func, or_, select, true
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, first_of, last_of, place_at
-from tallystick.services.books.fraud_views import Notice, Scoring, Verdict
+from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
+from tallystick.services.books.fraud_views import FraudAlertView, FraudServiceStatus, Verdict
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.holds import payments_at
 from tallystick.services.books.queries.name_lookup import account_number
 from tallystick.services.books.queries.payments import payment
 from tallystick.services.books.queries.periods import height_at, time_of
 from tallystick.services.books.queries.row_mapping import AnyRow
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.store.fraud_dispositions import has_tables, house_of
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, institution_of
 from tallystick.services.books.store.fraud_tables import (
     HEALTH,
+    HEALTH_REPORT_INTERVAL_S,
     NOTICES,
-    TOLD_S,
     VERDICT_HISTORY,
     VERDICTS,
     Health,
     Reason,
 )
 from tallystick.services.books.view_models import KnownPayment, Page
-from tallystick.services.books.visibility import SEEN, Shown, Viewer
+from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 from tallystick.services.personal_data.authors import reveal
 
 REASONS_MAX: Final = 5
@@ -43,7 +43,7 @@ EARLIER_VERDICTS_MAX: Final = 100
 """Maximum number of superseded dispositions shown per alert and institution. All remain stored."""
 SEARCHED_MAX: Final = 10_000
 """Maximum number of high-score alerts scanned per request before a cursor is returned."""
-SILENT_MS: Final = 6 * TOLD_S * 1000
+SILENT_MS: Final = 6 * HEALTH_REPORT_INTERVAL_S * 1000
 """Time without a health report after which the fraud service counts as unresponsive.
 
 It is long enough to cover a restart and small clock differences.
@@ -57,7 +57,7 @@ _REASONS: Final = msgspec.json.Decoder(tuple[Reason, ...])
 
 
 @dataclass(frozen=True, slots=True)
-class WantedNotices:
+class FraudAlertQuery:
     """Filters and paging for high-score fraud alerts, newest first. A filter that is None matches
     all.
     """
@@ -76,7 +76,7 @@ class WantedNotices:
     limit: int = 50
 
 
-def notices(look: Look, viewer: Viewer, wanted: WantedNotices) -> Page[Notice]:
+def notices(look: ReadSnapshot, viewer: Viewer, wanted: FraudAlertQuery) -> Page[FraudAlertView]:
     """Return one page of the high-score fraud alerts that the viewer may see."""
     if not 1 <= wanted.limit <= LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
@@ -96,9 +96,9 @@ def notices(look: Look, viewer: Viewer, wanted: WantedNotices) -> Page[Notice]:
     return Page(found, look.as_of, reached, reached)
 
 
-def judged_between(
-    look: Look, viewer: Viewer, from_ms: int, to_ms: int, limit: int
-) -> tuple[Notice, ...]:
+def alerts_reviewed_between(
+    look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int, limit: int
+) -> tuple[FraudAlertView, ...]:
     """Return the alerts for which the viewer's institution recorded a disposition in a period.
 
     The payments may be from any day. The most recent disposition comes first.
@@ -109,14 +109,16 @@ def judged_between(
     rows = look.connection.execute(
         select(NOTICES)
         .join_from(VERDICTS, NOTICES, NOTICES.c.position == said.position)
-        .where(said.house == house_of(viewer), said.said_ms.between(from_ms, to_ms - 1))
+        .where(said.house == institution_of(viewer), said.said_ms.between(from_ms, to_ms - 1))
         .order_by(said.said_ms.desc())
         .limit(limit)
     ).all()
     return tuple(_shown(look, viewer, rows))
 
 
-def notices_at(look: Look, viewer: Viewer, places: Iterable[Place]) -> Mapping[Place, Notice]:
+def fraud_alerts_at(
+    look: ReadSnapshot, viewer: Viewer, places: Iterable[Place]
+) -> Mapping[Place, FraudAlertView]:
     """Return the fraud alerts, of any score, that the viewer may see for the payments at these
     positions.
     """
@@ -127,7 +129,7 @@ def notices_at(look: Look, viewer: Viewer, places: Iterable[Place]) -> Mapping[P
     return {each.payment.place: each for each in _shown(look, viewer, rows)}
 
 
-def notice_of(look: Look, viewer: Viewer, of: KnownPayment) -> Notice | None:
+def fraud_alert_for(look: ReadSnapshot, viewer: Viewer, of: KnownPayment) -> FraudAlertView | None:
     """Return a payment's fraud alert, or None if it has none that the viewer may see.
 
     For a held payment, `of` may also be its final outcome.
@@ -146,38 +148,38 @@ def notice_of(look: Look, viewer: Viewer, of: KnownPayment) -> Notice | None:
             .limit(1)
         )
         places += [] if began is None else [place_at(began)]
-    found = notices_at(look, viewer, places)
+    found = fraud_alerts_at(look, viewer, places)
     return found[min(found)] if found else None
 
 
-def notice_at(look: Look, viewer: Viewer, place: Place) -> Notice:
+def require_fraud_alert(look: ReadSnapshot, viewer: Viewer, place: Place) -> FraudAlertView:
     """Return the fraud alert for the payment at a position.
 
     Raises `Refused(NOT_FOUND)` if there is none or the viewer may not see it. The two cases are
     deliberately indistinguishable.
     """
-    found = notice_of(look, viewer, payment(look, viewer, place))
+    found = fraud_alert_for(look, viewer, payment(look, viewer, place))
     if found is None:
         raise Refused(RejectReason.NOT_FOUND, "No fraud alert was found for this payment.")
     return found
 
 
-def told_health(connection: Connection) -> tuple[Health, int] | None:
+def last_health_report(connection: Connection) -> tuple[Health, int] | None:
     """Return the fraud service's latest health report and its time, or None if it has never run."""
-    row = connection.execute(select(HEALTH)).first() if has_tables(connection) else None
+    row = connection.execute(select(HEALTH)).first() if has_fraud_tables(connection) else None
     return None if row is None else (msgspec.json.decode(row.health, type=Health), row.told_ms)
 
 
-def scoring(look: Look, viewer: Viewer, now_ms: int) -> Scoring | None:
+def scoring(look: ReadSnapshot, viewer: Viewer, now_ms: int) -> FraudServiceStatus | None:
     """Return the current status of the fraud service, or None if it never ran or the viewer is a
     customer.
     """
-    told = told_health(look.connection) if _has_any(look, viewer) else None
+    told = last_health_report(look.connection) if _has_any(look, viewer) else None
     if told is None:
         return None
     health, told_ms = told
     scored_ms = time_of(look, min(health.height, look.as_of.height))
-    return Scoring(
+    return FraudServiceStatus(
         health,
         told_ms,
         scored_ms,
@@ -186,17 +188,19 @@ def scoring(look: Look, viewer: Viewer, now_ms: int) -> Scoring | None:
     )
 
 
-def _has_any(look: Look, viewer: Viewer) -> bool:
+def _has_any(look: ReadSnapshot, viewer: Viewer) -> bool:
     """Return whether the fraud tables exist and the viewer is a bank or a supervisor."""
-    return house_of(viewer) is not None and has_tables(look.connection)
+    return institution_of(viewer) is not None and has_fraud_tables(look.connection)
 
 
-def _span(look: Look, wanted: WantedNotices) -> tuple[int, int]:
+def _span(look: ReadSnapshot, wanted: FraudAlertQuery) -> tuple[int, int]:
     """Return the first and last ledger positions that the query can match."""
-    first = 0 if wanted.from_ms is None else first_of(height_at(look, wanted.from_ms - 1) + 1)
-    ends = [last_of(look.as_of.height)]
+    first = (
+        0 if wanted.from_ms is None else first_position_in(height_at(look, wanted.from_ms - 1) + 1)
+    )
+    ends = [last_position_in(look.as_of.height)]
     if wanted.to_ms is not None:
-        ends.append(last_of(height_at(look, wanted.to_ms - 1)))
+        ends.append(last_position_in(height_at(look, wanted.to_ms - 1)))
     if wanted.before is not None:
         ends.append(wanted.before.position - 1)
     return first, min(ends)
@@ -207,24 +211,26 @@ def _high(viewer: Viewer) -> list[ColumnElement[bool]]:
     return [high] if viewer.everything else [high, NOTICES.c.bank == viewer.bank]
 
 
-def _fits(viewer: Viewer, wanted: WantedNotices) -> ColumnElement[bool]:
+def _fits(viewer: Viewer, wanted: FraudAlertQuery) -> ColumnElement[bool]:
     if wanted.judged is None:
         return true()
     judged = []
     for said in (VERDICTS.c, VERDICT_HISTORY.c):
-        own = and_(said.position == NOTICES.c.position, said.house == house_of(viewer))
+        own = and_(said.position == NOTICES.c.position, said.house == institution_of(viewer))
         if wanted.judged_before_ms is not None:
             own = and_(own, said.said_ms < wanted.judged_before_ms)
         judged.append(select(said.position).where(own).exists())
     return or_(*judged) if wanted.judged else ~or_(*judged)
 
 
-def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notice]:
+def _shown(look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[FraudAlertView]:
     """Yield the rows as fraud alerts that the viewer may see.
 
     Visibility is derived from the payment, not from the row's `bank` column.
     """
-    positions = {row.position for row in rows if row.position <= last_of(look.as_of.height)}
+    positions = {
+        row.position for row in rows if row.position <= last_position_in(look.as_of.height)
+    }
     found = payments_at(look, viewer, positions)
     ends = {
         at: each.waited.ended.position
@@ -238,8 +244,8 @@ def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notic
         if of is None or not _may_see(viewer, of):
             continue
         bank = of.payer.participant
-        own, banks = (row.position, house_of(viewer)), (row.position, bank)
-        yield Notice(
+        own, banks = (row.position, institution_of(viewer)), (row.position, bank)
+        yield FraudAlertView(
             payment=of,
             ended=ended.get(ends.get(row.position, -1)),
             score=row.score,
@@ -255,7 +261,10 @@ def _shown(look: Look, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[Notic
 
 def _may_see(viewer: Viewer, of: KnownPayment) -> bool:
     payee = (None, None) if of.payee is None else (of.payee.account, of.payee.participant)
-    return Shown.NOTICE in SEEN[viewer.side(of.payer.account, of.payer.participant, *payee)]
+    return (
+        PaymentDetail.NOTICE
+        in VISIBLE_DETAILS[viewer.side(of.payer.account, of.payer.participant, *payee)]
+    )
 
 
 def _reasons(viewer: Viewer, of: KnownPayment, reasons: Iterable[Reason]) -> tuple[str, ...]:
@@ -269,7 +278,7 @@ def _reasons(viewer: Viewer, of: KnownPayment, reasons: Iterable[Reason]) -> tup
 
 
 def _earlier_verdicts(
-    look: Look, positions: set[int]
+    look: ReadSnapshot, positions: set[int]
 ) -> Mapping[tuple[int, int | None], Sequence[Verdict]]:
     """Return the superseded dispositions by (position, institution), newest first."""
     if not positions:
@@ -288,7 +297,7 @@ def _earlier_verdicts(
     return found
 
 
-def _verdicts(look: Look, positions: set[int]) -> Mapping[tuple[int, int | None], Verdict]:
+def _verdicts(look: ReadSnapshot, positions: set[int]) -> Mapping[tuple[int, int | None], Verdict]:
     """Return the current dispositions, keyed by (position, institution)."""
     if not positions:
         return {}

@@ -18,14 +18,23 @@ from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change, NewLimit
 from tallystick.services.books.cursor import INDEX_BITS, Place, place_at
-from tallystick.services.books.queries.active_limits import change_in, end_of, founded, rule_changes
-from tallystick.services.books.queries.name_lookup import bank_name, own_account, people_of
+from tallystick.services.books.queries.active_limits import (
+    decode_change,
+    genesis_limits,
+    last_position,
+    rule_changes,
+)
+from tallystick.services.books.queries.name_lookup import (
+    bank_name,
+    parties_by_account,
+    require_readable_account,
+)
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.queries.row_mapping import AnyRow
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import (
     Asset,
-    Decided,
+    ChangeKind,
     Decision,
     Page,
     Party,
@@ -40,12 +49,12 @@ _LimitKey = tuple[int, str, int]
 
 
 @dataclass(frozen=True, slots=True)
-class WantedChanges:
+class ChangeQuery:
     """Filters and paging for governance changes, newest first. A filter that is None matches
     all.
     """
 
-    kind: Decided | None = None
+    kind: ChangeKind | None = None
     asset: str | None = None
     """Match only the creation of this asset and changes to its limits."""
     account: bytes | None = None
@@ -54,7 +63,9 @@ class WantedChanges:
     limit: int = 50
 
 
-def decisions(look: Look, viewer: Viewer, wanted: WantedChanges) -> Page[SignedChange]:
+def governance_changes_page(
+    look: ReadSnapshot, viewer: Viewer, wanted: ChangeQuery
+) -> Page[SignedChange]:
     """Return one page of governance changes.
 
     Limits, roles and assets are public. A tier change is visible only to viewers who may read the
@@ -63,10 +74,14 @@ def decisions(look: Look, viewer: Viewer, wanted: WantedChanges) -> Page[SignedC
     if not 1 <= wanted.limit <= CHANGES_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CHANGES_MAX}.")
     if wanted.account is not None:
-        own_account(look, viewer, wanted.account)
-    reading = _Reading(look, viewer, wanted)
+        require_readable_account(look, viewer, wanted.account)
+    reading = _ChangeReader(look, viewer, wanted)
     found: list[SignedChange] = []
-    end = end_of(look) if wanted.before is None else min(end_of(look), wanted.before.position - 1)
+    end = (
+        last_position(look)
+        if wanted.before is None
+        else min(last_position(look), wanted.before.position - 1)
+    )
     while rows := _rows(look, wanted, end):
         for signed in reading.of(rows):
             if len(found) == wanted.limit:
@@ -76,7 +91,7 @@ def decisions(look: Look, viewer: Viewer, wanted: WantedChanges) -> Page[SignedC
     return Page(tuple(found), look.as_of, None)
 
 
-def roles_now(look: Look, viewer: Viewer | None = None) -> dict[str, tuple[Party, int]]:
+def current_roles(look: ReadSnapshot, viewer: Viewer | None = None) -> dict[str, tuple[Party, int]]:
     """Return the current holder of each role and the block from which they have held it.
 
     The initial governor comes from the genesis document. The governor also sets limits until the
@@ -90,11 +105,11 @@ def roles_now(look: Look, viewer: Viewer | None = None) -> dict[str, tuple[Party
             for role in settled.change.roles:
                 held[role.role] = role.holder, settled.height + 1
     held.setdefault(COMPLIANCE, held[GOVERNOR])
-    people = people_of(look, {account for account, _ in held.values()})
+    people = parties_by_account(look, {account for account, _ in held.values()})
     return {role: (people[account], since) for role, (account, since) in sorted(held.items())}
 
 
-def _rows(look: Look, wanted: WantedChanges, end: int) -> Sequence[AnyRow]:
+def _rows(look: ReadSnapshot, wanted: ChangeQuery, end: int) -> Sequence[AnyRow]:
     """Return the next batch of change rows at or before position `end`, newest first."""
     changes, blocks, tiers = look.tables.changes, look.tables.blocks, look.tables.tiers.c
     time = blocks.c.height == height_in(changes.c.position)
@@ -106,19 +121,19 @@ def _rows(look: Look, wanted: WantedChanges, end: int) -> Sequence[AnyRow]:
         number = select(accounts.number).where(accounts.account == wanted.account).scalar_subquery()
         its = select(tiers.position).where(tiers.account == number, tiers.position <= end)
         asked = asked.where(changes.c.position.in_(its))
-    elif wanted.asset is not None or wanted.kind not in (None, Decided.TIER):
+    elif wanted.asset is not None or wanted.kind not in (None, ChangeKind.TIER):
         asked = asked.where(changes.c.only_tiers == literal_column("0"))
     newest = asked.where(changes.c.position <= end).order_by(changes.c.position.desc())
     return look.connection.execute(newest.limit(CHANGES_MAX)).all()
 
 
 @dataclass(slots=True)
-class _Reading:
+class _ChangeReader:
     """Converts rows of signed governance changes into audit entries with old and new values."""
 
-    look: Look
+    look: ReadSnapshot
     viewer: Viewer
-    wanted: WantedChanges
+    wanted: ChangeQuery
     history: "_History" = field(init=False)
 
     def __post_init__(self) -> None:
@@ -126,16 +141,14 @@ class _Reading:
 
     def of(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
         """Yield the changes that match the query, omitting details that the viewer may not see."""
-        changes = [change_in(row.body) for row in rows]
+        changes = [decode_change(row.body) for row in rows]
         people = self._people(changes)
         holders = (tier.holder for change in changes for tier in change.tiers)
         tiers = _tiers_before(self.look, [row.position for row in rows], holders)
         for row, change in zip(rows, changes, strict=True):
             all_ = list(self._decisions(row.position, change, people, tiers))
             shown = tuple(each for each in all_ if self._is_wanted(each))
-            nothing = self.wanted == WantedChanges(
-                before=self.wanted.before, limit=self.wanted.limit
-            )
+            nothing = self.wanted == ChangeQuery(before=self.wanted.before, limit=self.wanted.limit)
             if shown or (nothing and not all_):
                 yield SignedChange(
                     place=place_at(row.position),
@@ -153,7 +166,7 @@ class _Reading:
             named.add(change.account)
             named.update(tier.holder for tier in change.tiers)
             named.update(role.holder for role in change.roles)
-        return people_of(self.look, named)
+        return parties_by_account(self.look, named)
 
     def _is_wanted(self, each: Decision) -> bool:
         wanted, account = self.wanted, each.account
@@ -175,7 +188,7 @@ class _Reading:
         next_ = (position >> INDEX_BITS) + 1
         for limit in change.limits:
             yield Decision(
-                Decided.LIMIT,
+                ChangeKind.LIMIT,
                 max(limit.from_height, next_),
                 asset=self.history.asset(limit.asset),
                 rule=limit.rule,
@@ -185,7 +198,7 @@ class _Reading:
             )
         for tier in change.tiers:
             yield Decision(
-                Decided.TIER,
+                ChangeKind.TIER,
                 next_,
                 account=people[tier.holder],
                 before=tiers.get((position, tier.holder)),
@@ -193,7 +206,7 @@ class _Reading:
             )
         for asset in change.assets:
             yield Decision(
-                Decided.ASSET,
+                ChangeKind.ASSET,
                 next_,
                 asset=self.history.asset(asset.code),
                 after=asset.supply_cap_minor,
@@ -202,7 +215,7 @@ class _Reading:
         for role in change.roles:
             before = self.history.roles.get((position, role.role))
             yield Decision(
-                Decided.ROLE,
+                ChangeKind.ROLE,
                 next_,
                 role=role.role,
                 holder_before=None if before is None else people.get(before),
@@ -212,7 +225,7 @@ class _Reading:
 
 
 def _tiers_before(
-    look: Look, positions: Sequence[int], holders: Iterable[bytes]
+    look: ReadSnapshot, positions: Sequence[int], holders: Iterable[bytes]
 ) -> dict[tuple[int, bytes], int]:
     """Return each account's tier before each change, keyed by (position, account)."""
     tiers, accounts = look.tables.tiers, look.tables.accounts
@@ -228,16 +241,18 @@ def _tiers_before(
 class _History:
     """The previous value of each limit and role at every change to it."""
 
-    look: Look
+    look: ReadSnapshot
     chain: int
     limits: dict[tuple[int, _LimitKey], int] = field(default_factory=dict)
     roles: dict[tuple[int, str], bytes] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, look: Look) -> "_History":
+    def of(cls, look: ReadSnapshot) -> "_History":
         genesis = look.genesis
         made = cls(look, chain_of(genesis_hash(genesis)))
-        limits = {key: each.limit_minor for key, each in latest(founded(genesis.rules)).items()}
+        limits = {
+            key: each.limit_minor for key, each in latest(genesis_limits(genesis.rules)).items()
+        }
         roles = dict.fromkeys((GOVERNOR, COMPLIANCE), made.root(genesis.governor).account)
         for position, change in rule_changes(look):
             for limit in change.limits:

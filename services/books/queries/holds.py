@@ -13,14 +13,20 @@ from sqlalchemy import ColumnElement, and_, func, or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, first_of, last_of, place_at
+from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
 from tallystick.services.books.queries.index_ranges import of_bank, payment_range
 from tallystick.services.books.queries.name_lookup import account_number, parties
 from tallystick.services.books.queries.payer_activity import activity_since
 from tallystick.services.books.queries.row_mapping import payments_of
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.view_models import Case, CasePage, KnownPayment, Ruled, Usual
-from tallystick.services.books.visibility import SEEN, Shown, Viewer
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import (
+    Case,
+    CasePage,
+    KnownPayment,
+    ReviewDecision,
+    TypicalActivity,
+)
+from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 
 CASES_MAX: Final = 200
 """Maximum number of held payments per page."""
@@ -32,17 +38,17 @@ _DAY_MS: Final = 86_400_000
 
 
 def waiting(
-    look: Look, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
+    look: ReadSnapshot, viewer: Viewer, limit: int = CASES_MAX, after: Place | None = None
 ) -> CasePage:
     """Return one page of held payments, oldest first."""
     waits = look.tables.waits.c
-    end = last_of(look.as_of.height)
+    end = last_position_in(look.as_of.height)
     still = and_(waits.position <= end, or_(waits.ended.is_(None), waits.ended > end))
     return _page(look, viewer, still, limit, after, usual=True)
 
 
 def decided(
-    look: Look,
+    look: ReadSnapshot,
     viewer: Viewer,
     first: int,
     last: int,
@@ -51,18 +57,20 @@ def decided(
 ) -> CasePage:
     """Return one page of the holds that ended in blocks `first` to `last`, oldest hold first."""
     ended = look.tables.waits.c.ended
-    end = min(last_of(last), last_of(look.as_of.height))
-    return _page(look, viewer, ended.between(first_of(first), end), limit, after, usual=False)
+    end = min(last_position_in(last), last_position_in(look.as_of.height))
+    return _page(
+        look, viewer, ended.between(first_position_in(first), end), limit, after, usual=False
+    )
 
 
-def lapsing(look: Look, before_ms: int) -> int:
+def count_expiring_holds(look: ReadSnapshot, before_ms: int) -> int:
     """Return the number of held payments, across all banks, that will expire before `before_ms`."""
     waits = look.tables.waits.c
     still = waits.ended.is_(None), waits.until_ms < before_ms
     return look.connection.scalar(select(func.count()).where(*still)) or 0
 
 
-def case_of(look: Look, viewer: Viewer, digest: bytes) -> Case:
+def case_of(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> Case:
     """Return the review case for the held payment with this digest.
 
     Raises `Refused(NOT_FOUND)` if no such payment is or was held, or the viewer may not see it.
@@ -74,7 +82,7 @@ def case_of(look: Look, viewer: Viewer, digest: bytes) -> Case:
 
 
 def _page(
-    look: Look,
+    look: ReadSnapshot,
     viewer: Viewer,
     wanted: ColumnElement[bool],
     limit: int,
@@ -94,8 +102,10 @@ def _page(
     return CasePage(_cases(look, viewer, rows[:limit], usual), total, cursor)
 
 
-def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tuple[Case, ...]:
-    end = last_of(look.as_of.height)
+def _cases(
+    look: ReadSnapshot, viewer: Viewer, rows: Sequence[Any], usual: bool
+) -> tuple[Case, ...]:
+    end = last_position_in(look.as_of.height)
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     found = payments_at(look, viewer, positions)
     decisions = _decisions(look, rows)
@@ -115,7 +125,7 @@ def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tupl
             None if party is None else party.account,
             None if party is None else party.participant,
         )
-        decides = Shown.FINDINGS in SEEN[side]
+        decides = PaymentDetail.FINDINGS in VISIBLE_DETAILS[side]
         cases.append(
             Case(
                 payment=payment,
@@ -123,14 +133,14 @@ def _cases(look: Look, viewer: Viewer, rows: Sequence[Any], usual: bool) -> tupl
                 until_ms=row.until_ms,
                 ended=ended,
                 decisions=decisions.get(row.digest, ()) if decides else (),
-                usual=_usual(look, row) if decides and usual else None,
+                usual=_typical_activity(look, row) if decides and usual else None,
                 since_held=activity.get(row.digest) if decides else None,
             )
         )
     return tuple(cases)
 
 
-def _own(look: Look, viewer: Viewer) -> ColumnElement[bool]:
+def _own(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
     """Return a SQL condition that matches the held payments whose payer the viewer may read."""
     payer = look.tables.waits.c.payer
     if viewer.everything:
@@ -140,7 +150,9 @@ def _own(look: Look, viewer: Viewer) -> ColumnElement[bool]:
     return payer.in_([account_number(look, account) for account in sorted(viewer.accounts)])
 
 
-def payments_at(look: Look, viewer: Viewer, positions: set[int]) -> Mapping[int, KnownPayment]:
+def payments_at(
+    look: ReadSnapshot, viewer: Viewer, positions: set[int]
+) -> Mapping[int, KnownPayment]:
     """Return the payments at these positions that the viewer may see."""
     if not positions:
         return {}
@@ -150,12 +162,18 @@ def payments_at(look: Look, viewer: Viewer, positions: set[int]) -> Mapping[int,
     return {payment.place.position: payment for payment in payments_of(look, viewer, rows)}
 
 
-def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, ...]]:
+def _decisions(
+    look: ReadSnapshot, rows: Sequence[Any]
+) -> Mapping[bytes, tuple[ReviewDecision, ...]]:
     """Return the reviewers' decisions on each of these held payments, keyed by digest."""
     places = {at for row in rows for at in (row.first_decision, row.decision) if at is not None}
     if not places:
         return {}
-    payments, blocks, end = look.tables.payments.c, look.tables.blocks.c, last_of(look.as_of.height)
+    payments, blocks, end = (
+        look.tables.payments.c,
+        look.tables.blocks.c,
+        last_position_in(look.as_of.height),
+    )
     made = {
         row.position: row.payer
         for row in look.connection.execute(
@@ -173,7 +191,7 @@ def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, .
     people = parties(look, set(made.values()))
     return {
         row.digest: tuple(
-            Ruled(place_at(at), times[place_at(at).height], people[made[at]])
+            ReviewDecision(place_at(at), times[place_at(at).height], people[made[at]])
             for at in (row.first_decision, row.decision)
             if at in made
         )
@@ -181,7 +199,7 @@ def _decisions(look: Look, rows: Sequence[Any]) -> Mapping[bytes, tuple[Ruled, .
     }
 
 
-def _usual(look: Look, row: Any) -> Usual:
+def _typical_activity(look: ReadSnapshot, row: Any) -> TypicalActivity:
     """Summarize the payer's settled payments in this asset before the held payment."""
     entries, payments = look.tables.entries.c, look.tables.payments.c
     blocks = look.tables.blocks.c
@@ -202,14 +220,14 @@ def _usual(look: Look, row: Any) -> Usual:
             entries.account == row.payer,
             entries.asset == row.asset,
             entries.side == 0,
-            entries.position.between(first_of(first), row.position - 1),
+            entries.position.between(first_position_in(first), row.position - 1),
             payments.status == int(Status.SETTLED),
         )
         .order_by(entries.position.desc())
         .limit(USUAL_PAYMENTS)
     ).all()
     amounts = [each.amount_minor for each in sent]
-    return Usual(
+    return TypicalActivity(
         payments=len(sent),
         days=USUAL_DAYS,
         largest_minor=max(amounts, default=0),

@@ -26,10 +26,10 @@ from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.projection.holds import WAITS
 from tallystick.services.books.projection.writer_cache import NO_ASSET
-from tallystick.services.books.queries.index_scan import Range
-from tallystick.services.books.queries.name_lookup import asset_number, exists
+from tallystick.services.books.queries.index_scan import IndexRange
+from tallystick.services.books.queries.name_lookup import asset_exists, asset_number
 from tallystick.services.books.queries.periods import height_in
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 Conditions = Sequence[ColumnElement[bool]]
 ISSUE: Final = NUMBER_OF[Issue]
@@ -39,32 +39,32 @@ PAYEE: Final = 1
 """The two sides of a payment, as stored in `entries.side`."""
 
 
-def assets_held(look: Look, account: int) -> list[int]:
+def assets_held(look: ReadSnapshot, account: int) -> list[int]:
     """Return the numbers of the assets in which an account has entries.
 
     Includes `NO_ASSET` if the account has used an invalid asset code. Costs one index seek per
     asset, regardless of the number of entries.
     """
     entries = look.tables.entries.c
-    return _different(look, entries.asset, entries.account == account)
+    return _distinct_values(look, entries.asset, entries.account == account)
 
 
 def entry_ranges(
-    look: Look, account: int, asset: str | None, conditions: Conditions
-) -> Iterator[Range]:
+    look: ReadSnapshot, account: int, asset: str | None, conditions: Conditions
+) -> Iterator[IndexRange]:
     """Yield one index range of the account's entries per asset, or only the range for `asset`."""
     entries, payments = look.tables.entries, look.tables.payments.c
     chosen, more = None, list(conditions)
     if asset is not None:
         chosen = asset_number(look, asset)
-        if not exists(look, chosen):
+        if not asset_exists(look, chosen):
             more.append(payments.asset == chosen)
             chosen = NO_ASSET
     joined = entries.join(look.tables.payments, payments.position == entries.c.position)
     for each in assets_held(look, account):
         if chosen in (None, each):
             here = and_(entries.c.account == account, entries.c.asset == each)
-            yield Range(
+            yield IndexRange(
                 found=_entry_rows(look, joined).where(here, *more),
                 looked=select(entries.c.position).where(here),
                 position=entries.c.position,
@@ -72,13 +72,13 @@ def entry_ranges(
             )
 
 
-def payment_range(look: Look, within: Conditions, conditions: Conditions) -> Range:
+def payment_range(look: ReadSnapshot, within: Conditions, conditions: Conditions) -> IndexRange:
     """Return an index range over payments, whether or not they changed a balance.
 
     `within` holds the conditions that an index covers, and `conditions` those checked on each row.
     """
     payments = look.tables.payments
-    return Range(
+    return IndexRange(
         found=_payment_rows(look, payments, payments.c.payer.label("side")).where(
             *within, *conditions
         ),
@@ -89,7 +89,9 @@ def payment_range(look: Look, within: Conditions, conditions: Conditions) -> Ran
     )
 
 
-def side_range(look: Look, side: int, within: Conditions, conditions: Conditions) -> Range:
+def side_range(
+    look: ReadSnapshot, side: int, within: Conditions, conditions: Conditions
+) -> IndexRange:
     """Return an index range over the payer or payee entries of all accounts, in ledger order.
 
     The rows come from the payments table. Only the balance comes from `entries`, with one seek per
@@ -100,7 +102,9 @@ def side_range(look: Look, side: int, within: Conditions, conditions: Conditions
     account = payments.payer if pays else payments.payee
     other = payments.payee if pays else case((issue, None), else_=payments.payer)
     has_entry = or_(not_(issue), not_(is_settled)) if pays else is_settled
-    moved_minor = _left_payer(look) if pays else case((is_settled, payments.amount_minor), else_=0)
+    moved_minor = (
+        _payer_balance_change(look) if pays else case((is_settled, payments.amount_minor), else_=0)
+    )
     entries = look.tables.entries.c
     balance = select(entries.balance_minor).where(
         entries.account == account,
@@ -115,7 +119,7 @@ def side_range(look: Look, side: int, within: Conditions, conditions: Conditions
         moved_minor.label("moved_minor"),
         balance.scalar_subquery().label("balance_minor"),
     )
-    return Range(
+    return IndexRange(
         found=_payment_rows(look, look.tables.payments, *columns).where(
             *within, payments.asset.is_not(None), has_entry, *conditions
         ),
@@ -126,7 +130,7 @@ def side_range(look: Look, side: int, within: Conditions, conditions: Conditions
     )
 
 
-def _left_payer(look: Look) -> ColumnElement[int]:
+def _payer_balance_change(look: ReadSnapshot) -> ColumnElement[int]:
     """Return a SQL expression for the change in the payer's balance, as recorded in `entries`.
 
     A held payment is debited immediately, and credited back if it does not settle.
@@ -142,7 +146,7 @@ def _left_payer(look: Look) -> ColumnElement[int]:
     )
 
 
-def unsettled(look: Look) -> ColumnElement[bool]:
+def unsettled(look: ReadSnapshot) -> ColumnElement[bool]:
     """Return the predicate of the partial indexes on unsettled payments.
 
     It must match the index definition exactly, or the database will not use the indexes.
@@ -150,17 +154,17 @@ def unsettled(look: Look) -> ColumnElement[bool]:
     return look.tables.payments.c.reason != literal_column("0")
 
 
-def issued(look: Look) -> ColumnElement[bool]:
+def issued(look: ReadSnapshot) -> ColumnElement[bool]:
     """Return the predicate of the partial index on issuances, exactly as the index defines it."""
     return look.tables.payments.c.kind == literal_column(str(ISSUE))
 
 
-def reasons_given(look: Look) -> list[int]:
+def distinct_reasons(look: ReadSnapshot) -> list[int]:
     """Return the distinct reason codes of all unsettled payments."""
-    return _different(look, look.tables.payments.c.reason, unsettled(look))
+    return _distinct_values(look, look.tables.payments.c.reason, unsettled(look))
 
 
-def of_bank(look: Look, number: ColumnElement[int], bank: int) -> ColumnElement[bool]:
+def of_bank(look: ReadSnapshot, number: ColumnElement[int], bank: int) -> ColumnElement[bool]:
     """Return a SQL condition that the account with this internal number belongs to `bank`.
 
     It costs one seek per row. With EXISTS, PostgreSQL would first read all of the bank's accounts.
@@ -170,11 +174,13 @@ def of_bank(look: Look, number: ColumnElement[int], bank: int) -> ColumnElement[
     return participant.scalar_subquery() == bank
 
 
-def settled(look: Look) -> ColumnElement[bool]:
+def settled(look: ReadSnapshot) -> ColumnElement[bool]:
     return look.tables.payments.c.status == int(Status.SETTLED)
 
 
-def _different(look: Look, column: ColumnElement[int], where: ColumnElement[bool]) -> list[int]:
+def _distinct_values(
+    look: ReadSnapshot, column: ColumnElement[int], where: ColumnElement[bool]
+) -> list[int]:
     """Return the distinct values of an indexed column, using one seek per value.
 
     DISTINCT would read the whole range.
@@ -186,7 +192,7 @@ def _different(look: Look, column: ColumnElement[int], where: ColumnElement[bool
     return [value for (value,) in rows]
 
 
-def _entry_rows(look: Look, source: FromClause) -> Select[Any]:
+def _entry_rows(look: ReadSnapshot, source: FromClause) -> Select[Any]:
     entries = look.tables.entries.c
     columns: Iterable[ColumnElement[Any]] = (
         entries.account,
@@ -198,7 +204,7 @@ def _entry_rows(look: Look, source: FromClause) -> Select[Any]:
     return _payment_rows(look, source, *columns)
 
 
-def _payment_rows(look: Look, source: FromClause, *more: ColumnElement[Any]) -> Select[Any]:
+def _payment_rows(look: ReadSnapshot, source: FromClause, *more: ColumnElement[Any]) -> Select[Any]:
     payments, blocks = look.tables.payments.c, look.tables.blocks
     return select(
         payments.position,

@@ -1,7 +1,7 @@
 """Bounded index scan: merges several index ranges in ledger order, with a limit on rows examined.
 
 A filter that matches one row in a million would otherwise read a million rows. The scan proceeds in
-growing steps, stops after `LOOKED_MAX` rows, and returns the position it reached. A range covers
+growing steps, stops after `SCANNED_ROWS_MAX` rows, and returns the position it reached. A range covers
 either an account's entries in one asset or all payments. Positions are single integers, so both
 SQLite and PostgreSQL can walk the primary key.
 """
@@ -12,16 +12,16 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, Select
 
-from tallystick.services.books.cursor import Place, first_of, last_of, place_at
-from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payment_lookup import positions_of
 from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
 STEPS: Final = (512, 2_048, 4_096)
 """Number of rows examined in each step. The scan stops after any step that fills the page."""
-LOOKED_MAX: Final = sum(STEPS)
+SCANNED_ROWS_MAX: Final = sum(STEPS)
 SCATTERED: Final = 4
 """Cost of reading one scattered row, relative to reading one of many adjacent rows."""
 SIDES_MAX: Final = 8
@@ -29,7 +29,7 @@ SIDES_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Span:
+class PositionSpan:
     """An inclusive range of ledger positions, from `low` to `high`."""
 
     low: int
@@ -39,7 +39,7 @@ class Span:
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class IndexRange:
     """A contiguous range of rows in an index, in ledger order."""
 
     found: Select[Any]
@@ -62,31 +62,33 @@ class FoundRows:
     searched_to: Place | None
 
 
-def span_of(look: Look, viewer: Viewer, wanted: Wanted) -> Span:
+def span_of(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> PositionSpan:
     """Return the range of ledger positions allowed by the query's cursors and time filters."""
-    low, high = 0, last_of(look.as_of.height)
+    low, high = 0, last_position_in(look.as_of.height)
     if wanted.after is not None:
         low = max(low, wanted.after.position + 1)
     if wanted.before is not None:
         high = min(high, wanted.before.position - 1)
     if wanted.from_ms is not None:
-        low = max(low, first_of(height_at(look, wanted.from_ms - 1) + 1))
+        low = max(low, first_position_in(height_at(look, wanted.from_ms - 1) + 1))
     if wanted.to_ms is not None:
-        high = min(high, last_of(height_at(look, wanted.to_ms - 1)))
+        high = min(high, last_position_in(height_at(look, wanted.to_ms - 1)))
     if wanted.id is None:
-        return Span(low, high)
+        return PositionSpan(low, high)
     named = positions_of(look, viewer, wanted)
-    return Span(low, high, tuple(sorted(each for each in named if low <= each <= high)))
+    return PositionSpan(low, high, tuple(sorted(each for each in named if low <= each <= high)))
 
 
-def search(look: Look, ranges: Sequence[Range], span: Span, wanted: Wanted) -> FoundRows:
+def search(
+    look: ReadSnapshot, ranges: Sequence[IndexRange], span: PositionSpan, wanted: PaymentQuery
+) -> FoundRows:
     """Return one page of matching rows from these index ranges.
 
-    If any range is filtered, the scan examines about `LOOKED_MAX` rows at most.
+    If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
     """
     newest_first, enough = wanted.newest_first, wanted.limit + SIDES_MAX
     if span.only is not None or not any(range_.filtered for range_ in ranges):
-        return cut(_merged(look, ranges, span, newest_first, enough), wanted.limit, None)
+        return truncate_page(_merged(look, ranges, span, newest_first, enough), wanted.limit, None)
     rows: list[Row[Any]] = []
     reached: int | None = None
     for step in STEPS:
@@ -94,16 +96,28 @@ def search(look: Look, ranges: Sequence[Range], span: Span, wanted: Wanted) -> F
         if reached is None:
             part = span
         else:
-            part = Span(reached, span.high) if newest_first else Span(span.low, reached)
+            part = (
+                PositionSpan(reached, span.high)
+                if newest_first
+                else PositionSpan(span.low, reached)
+            )
         rows += _merged(look, ranges, part, newest_first, enough - len(rows))
         if reached is None or len(rows) >= enough:
-            return cut(rows, wanted.limit, None)
-        span = Span(span.low, reached - 1) if newest_first else Span(reached + 1, span.high)
-    return cut(rows, wanted.limit, reached)
+            return truncate_page(rows, wanted.limit, None)
+        span = (
+            PositionSpan(span.low, reached - 1)
+            if newest_first
+            else PositionSpan(reached + 1, span.high)
+        )
+    return truncate_page(rows, wanted.limit, reached)
 
 
 def _reached(
-    look: Look, ranges: Sequence[Range], span: Span, newest_first: bool, step: int
+    look: ReadSnapshot,
+    ranges: Sequence[IndexRange],
+    span: PositionSpan,
+    newest_first: bool,
+    step: int,
 ) -> int | None:
     """Return the position at which a scan of about `step` rows ends, or None if it covers the whole
     span.
@@ -120,7 +134,11 @@ def _reached(
 
 
 def _merged(
-    look: Look, ranges: Sequence[Range], span: Span, newest_first: bool, limit: int
+    look: ReadSnapshot,
+    ranges: Sequence[IndexRange],
+    span: PositionSpan,
+    newest_first: bool,
+    limit: int,
 ) -> list[Row[Any]]:
     """Return the first `limit` matching rows of all ranges in ledger order, one per position and
     side.
@@ -136,10 +154,10 @@ def _merged(
 
 
 def _within(
-    look: Look,
-    range_: Range,
+    look: ReadSnapshot,
+    range_: IndexRange,
     select_: Select[Any],
-    span: Span,
+    span: PositionSpan,
     newest_first: bool,
     limit: int,
     offset: int,
@@ -154,7 +172,7 @@ def _within(
     return look.connection.execute(ordered.offset(offset) if offset else ordered).all()
 
 
-def cut(rows: Sequence[Row[Any]], limit: int, reached: int | None) -> FoundRows:
+def truncate_page(rows: Sequence[Row[Any]], limit: int, reached: int | None) -> FoundRows:
     """Truncate `rows` to `limit`, without splitting rows that share a position.
 
     `reached` is the position at which the scan stopped, if it stopped early.

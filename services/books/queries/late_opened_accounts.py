@@ -12,8 +12,8 @@ from sqlalchemy import Select, Table, and_, bindparam, exists, func, literal_col
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import NUMBER_OF
-from tallystick.services.books.cursor import last_of, place_at
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 BLOCKS_MAX: Final = 100
 """Maximum number of blocks scanned for late openings.
@@ -22,7 +22,7 @@ Beyond that, a late opening is assumed. This causes cache misses but never wrong
 """
 
 
-def last_late_opening(look: Look) -> int:
+def last_late_opening(look: ReadSnapshot) -> int:
     """Return the latest height at which a previously mentioned account may have been opened.
 
     Each block is scanned only once.
@@ -33,7 +33,7 @@ def last_late_opening(look: Look) -> int:
     if (seen_generation, height - seen > BLOCKS_MAX) != (generation, False):
         late = seen = height
     if height > seen:
-        between = {"after": last_of(seen), "to": last_of(height)}
+        between = {"after": last_position_in(seen), "to": last_position_in(height)}
         found = look.connection.execute(_late(look.tables.payments), between).scalar()
         late, seen = late if found is None else place_at(found).height, height
     memory.openings = generation, seen, late

@@ -9,12 +9,12 @@ from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import last_position_in
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, Asset, Party
 from tallystick.services.books.visibility import Viewer
 
-NOBODY: Final = -1
+UNKNOWN_ACCOUNT_NUMBER: Final = -1
 """Internal number for an account that is not in the tables."""
 
 
@@ -31,7 +31,7 @@ def _bank_names(participants: tuple[ParticipantEntry, ...]) -> Mapping[int, str]
     return {participant.id: participant.name for participant in participants}
 
 
-def bank_name(look: Look, participant: int | None) -> str:
+def bank_name(look: ReadSnapshot, participant: int | None) -> str:
     """Return the bank's name from the genesis document, or an empty string if `participant` is
     None.
     """
@@ -40,7 +40,7 @@ def bank_name(look: Look, participant: int | None) -> str:
     return _bank_names(look.genesis.participants).get(participant, f"participant {participant}")
 
 
-def parties(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Party]:
+def parties(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Party]:
     """Return the account and bank for each internal account number, skipping None."""
     accounts = look.tables.accounts.c
     wanted = {number for number in numbers if number is not None}
@@ -57,7 +57,7 @@ def parties(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Party]:
     }
 
 
-def people_of(look: Look, named: Iterable[bytes]) -> Mapping[bytes, Party]:
+def parties_by_account(look: ReadSnapshot, named: Iterable[bytes]) -> Mapping[bytes, Party]:
     """Return the account and bank for each account id that is in the tables."""
     accounts = look.tables.accounts.c
     rows = look.connection.execute(
@@ -66,7 +66,7 @@ def people_of(look: Look, named: Iterable[bytes]) -> Mapping[bytes, Party]:
     return {account: Party(account, bank, bank_name(look, bank)) for account, bank in rows}
 
 
-def assets(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
+def assets(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
     """Return the asset for each internal asset number, skipping None."""
     table = look.tables.assets.c
     wanted = {number for number in numbers if number is not None}
@@ -78,16 +78,16 @@ def assets(look: Look, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
     return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
 
 
-def account_number(look: Look, account: bytes) -> int:
-    """Return an account's internal number, or `NOBODY` if no transaction has mentioned it."""
+def account_number(look: ReadSnapshot, account: bytes) -> int:
+    """Return an account's internal number, or `UNKNOWN_ACCOUNT_NUMBER` if no transaction has mentioned it."""
     accounts = look.tables.accounts.c
     found = look.connection.execute(
         select(accounts.number).where(accounts.account == account)
     ).scalar()
-    return NOBODY if found is None else found
+    return UNKNOWN_ACCOUNT_NUMBER if found is None else found
 
 
-def participant_of(look: Look, account: bytes) -> int | None:
+def participant_of(look: ReadSnapshot, account: bytes) -> int | None:
     """Return the id of the account's bank, or None if the account does not exist."""
     accounts = look.tables.accounts.c
     return look.connection.execute(
@@ -95,13 +95,15 @@ def participant_of(look: Look, account: bytes) -> int | None:
     ).scalar()
 
 
-def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
+def require_readable_account(look: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
     """Check that the viewer may read an account, and return its internal number.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if not, without revealing whether the account exists.
     Otherwise raises `Refused(NOT_FOUND)` if it does not exist.
     """
-    found = look.connection.execute(_named(look.tables.accounts), {"named": account}).one_or_none()
+    found = look.connection.execute(
+        _select_account(look.tables.accounts), {"named": account}
+    ).one_or_none()
     participant = None if found is None else found.participant
     if not viewer.owns(account, participant):
         if participant is None and viewer.bank is not None:
@@ -115,7 +117,7 @@ def own_account(look: Look, viewer: Viewer, account: bytes) -> int:
 
 
 @lru_cache(maxsize=4)
-def _named(accounts: Table) -> Select[tuple[int, int | None]]:
+def _select_account(accounts: Table) -> Select[tuple[int, int | None]]:
     """Build the query for an account's number and bank. It is cached because most requests run
     it.
     """
@@ -123,7 +125,7 @@ def _named(accounts: Table) -> Select[tuple[int, int | None]]:
     return select(accounts.c.number, accounts.c.participant).where(named)
 
 
-def asset_number(look: Look, code: str) -> int:
+def asset_number(look: ReadSnapshot, code: str) -> int:
     """Return the internal number of an asset code.
 
     Invalid codes that a transaction has used also have numbers. For any other code, raises
@@ -141,7 +143,7 @@ def asset_number(look: Look, code: str) -> int:
     return found
 
 
-def exists(look: Look, asset: int) -> bool:
+def asset_exists(look: ReadSnapshot, asset: int) -> bool:
     """Return whether this number belongs to a real asset, not to an invalid code from a
     transaction.
     """
@@ -150,7 +152,7 @@ def exists(look: Look, asset: int) -> bool:
     return look.connection.execute(exponent).scalar() is not None
 
 
-def tier_at(look: Look) -> ColumnElement[int]:
+def tier_at(look: ReadSnapshot) -> ColumnElement[int]:
     """Return a SQL expression for an account's tier at the snapshot's height.
 
     This is the value before the first later tier change, or the current tier if there is none.
@@ -158,7 +160,9 @@ def tier_at(look: Look) -> ColumnElement[int]:
     accounts, tiers = look.tables.accounts.c, look.tables.tiers.c
     before = (
         select(tiers.before)
-        .where(tiers.account == accounts.number, tiers.position > last_of(look.as_of.height))
+        .where(
+            tiers.account == accounts.number, tiers.position > last_position_in(look.as_of.height)
+        )
         .order_by(tiers.position)
         .limit(1)
         .correlate(look.tables.accounts)

@@ -11,9 +11,9 @@ from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.services.books.node_status import NodeState, node_states
 from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import ALARMS, EPOCHS, RECORDS
-from tallystick.services.books.view_models import AsOf, MemberState, OpenAlarm, VotingMember
+from tallystick.services.books.view_models import AsOf, MemberState, OpenAlert, ValidatorStatus
 from tallystick.services.books.visibility import Viewer
 
 ALARMS_MAX: Final = 100
@@ -24,7 +24,7 @@ BEHIND_MS: Final = 5_000
 """A node counts as behind if its latest block is this much older than another node's."""
 
 
-def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
+def members(look: ReadSnapshot, viewer: Viewer) -> tuple[ValidatorStatus, ...]:
     """Return the current validators, each with its node's status and the latest block that it
     signed.
 
@@ -32,7 +32,7 @@ def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    entries, votes = _voting(look), dict[int, AsOf]()
+    entries, votes = _validator_set(look), dict[int, AsOf]()
     rows = look.connection.scalars(
         select(RECORDS.c.data)
         .where(RECORDS.c.last > 0, RECORDS.c.last <= look.as_of.height)
@@ -51,19 +51,19 @@ def members(look: Look, viewer: Viewer) -> tuple[VotingMember, ...]:
 
 
 def _member(
-    look: Look, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
-) -> VotingMember:
+    look: ReadSnapshot, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
+) -> ValidatorStatus:
     """Build a validator's status from its latest vote and its node's last report."""
     own = next((each for each in states if each.node == entry.id), None)
     heights = [each.height for each in states if each.height is not None]
     height = None if own is None else own.height
-    return VotingMember(
+    return ValidatorStatus(
         id=entry.id,
         name=entry.name,
         participant=entry.participant,
         bank=bank_name(look, entry.participant),
         last_vote=vote,
-        state=_how(own, states),
+        state=_member_state(own, states),
         height=height,
         behind=0 if height is None else max(heights) - height,
         answered_ms=None if own is None else own.answered_ms,
@@ -71,7 +71,7 @@ def _member(
     )
 
 
-def _how(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
+def _member_state(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
     if own is None:
         return MemberState.UNKNOWN
     if not own.answers:
@@ -83,7 +83,7 @@ def _how(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
     return MemberState.BEHIND if late else MemberState.LEVEL
 
 
-def _voting(look: Look) -> tuple[MemberEntry, ...]:
+def _validator_set(look: ReadSnapshot) -> tuple[MemberEntry, ...]:
     """Return the validator set at the snapshot's height."""
     for data in look.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
         step = EPOCH_STEP.decode_own(data)
@@ -92,7 +92,7 @@ def _voting(look: Look) -> tuple[MemberEntry, ...]:
     return look.genesis.members
 
 
-def alarms(look: Look, viewer: Viewer) -> tuple[OpenAlarm, ...]:
+def alarms(look: ReadSnapshot, viewer: Viewer) -> tuple[OpenAlert, ...]:
     """Return the alerts that were open at the snapshot's time, oldest first.
 
     An alert may mention any account, so only viewers who may read everything receive them.
@@ -110,4 +110,4 @@ def alarms(look: Look, viewer: Viewer) -> tuple[OpenAlarm, ...]:
         .order_by(table.since_ms, table.number)
         .limit(ALARMS_MAX)
     )
-    return tuple(OpenAlarm(*row) for row in rows)
+    return tuple(OpenAlert(*row) for row in rows)

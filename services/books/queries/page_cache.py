@@ -14,19 +14,19 @@ import msgspec
 from sqlalchemy import Select, Table, bindparam, func, literal_column, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import INDEX_MAX, Place, last_of, place_at
-from tallystick.services.books.queries.filters import Wanted
-from tallystick.services.books.queries.index_scan import FoundRows, cut
+from tallystick.services.books.cursor import INDEX_MAX, Place, last_position_in, place_at
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.index_scan import FoundRows, truncate_page
 from tallystick.services.books.queries.row_mapping import (
     LINE_PARTIES,
     PAYMENT_PARTIES,
     AnyRow,
-    Names,
+    ResolvedNames,
     lines_of,
     names_of,
     payments_of,
 )
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, KnownPayment, Line, Page, Party
 from tallystick.services.books.visibility import Viewer
 
@@ -74,20 +74,20 @@ class EntryRow(_Row, array_like=True, gc=False):
     balance_minor: int
 
 
-class Since(msgspec.Struct, array_like=True):
+class CachedAt(msgspec.Struct, array_like=True):
     """The latest indexed block at the time a result was cached."""
 
     height: int
     time_ms: int
 
 
-class Kept(msgspec.Struct, Generic[R], array_like=True):
+class CachedPage(msgspec.Struct, Generic[R], array_like=True):
     """A cached page: its rows, and the accounts and assets that they refer to.
 
     The accounts and assets are included because internal numbers differ between databases.
     """
 
-    since: Since
+    since: CachedAt
     rows: list[R]
     people: dict[int, Party]
     codes: dict[int, Asset]
@@ -100,25 +100,27 @@ class Listing(Generic[T]):
     """Describes how to decode and present one kind of cached row: history lines or payments."""
 
     name: str
-    decoder: msgspec.msgpack.Decoder[Kept[Any]]
+    decoder: msgspec.msgpack.Decoder[CachedPage[Any]]
     parties: Sequence[str]
-    show: Callable[[Look, Viewer, Sequence[AnyRow], Names], tuple[T, ...]]
+    show: Callable[[ReadSnapshot, Viewer, Sequence[AnyRow], ResolvedNames], tuple[T, ...]]
 
 
-LINES: Final = Listing("lines", msgspec.msgpack.Decoder(Kept[EntryRow]), LINE_PARTIES, lines_of)
+LINES: Final = Listing(
+    "lines", msgspec.msgpack.Decoder(CachedPage[EntryRow]), LINE_PARTIES, lines_of
+)
 PAYMENTS: Final = Listing(
-    "payments", msgspec.msgpack.Decoder(Kept[PaymentRow]), PAYMENT_PARTIES, payments_of
+    "payments", msgspec.msgpack.Decoder(CachedPage[PaymentRow]), PAYMENT_PARTIES, payments_of
 )
 
 
-def page_of(
-    look: Look,
+def cached_page(
+    look: ReadSnapshot,
     viewer: Viewer,
     listing: Listing[T],
     accounts: Sequence[bytes],
-    wanted: Wanted,
-    find: Callable[[Wanted], FoundRows],
-    holds: Callable[[Since], bool | None],
+    wanted: PaymentQuery,
+    find: Callable[[PaymentQuery], FoundRows],
+    holds: Callable[[CachedAt], bool | None],
 ) -> Page[T]:
     """Return the page that `find(wanted)` would produce, using the cache where possible.
 
@@ -126,7 +128,7 @@ def page_of(
     rows may exist, and False if the result must not be used.
     """
 
-    def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], Names]) -> Page[T]:
+    def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
         lines = [line for rows, names in parts for line in listing.show(look, viewer, rows, names)]
         return Page(tuple(lines), look.as_of, found.next, found.searched_to)
 
@@ -137,15 +139,15 @@ def page_of(
         # mentioned.
         found = find(wanted)
         return shown(found, (found.rows, names_of(look, found.rows, listing.parties)))
-    question = _question(look, viewer, listing.name, accounts, wanted)
+    question = _cache_key(look, viewer, listing.name, accounts, wanted)
 
-    def kept_now(found: FoundRows, names: Names) -> Page[T]:
-        now = Since(look.as_of.height, look.as_of.time_ms)
+    def kept_now(found: FoundRows, names: ResolvedNames) -> Page[T]:
+        now = CachedAt(look.as_of.height, look.as_of.time_ms)
         quick = not accounts and found.searched_to is None and found.next is not None
-        if quick and not _is_over(now, found.next, wanted):
+        if quick and not _is_complete(now, found.next, wanted):
             # a search that fills its page immediately costs no more than checking for new rows
             pass
-        elif _lasts(look, found.rows, names):
+        elif _is_cacheable(look, found.rows, names):
             memory.keep(question, _encoded(look, found, names))
         return shown(found, (found.rows, names))
 
@@ -154,9 +156,9 @@ def page_of(
         if kept is None or kept.since.height > look.as_of.height:
             return None
         ends = (None if each is None else place_at(each) for each in (kept.next, kept.searched_to))
-        old, old_names = FoundRows(kept.rows, *ends), Names(kept.people, kept.codes)
+        old, old_names = FoundRows(kept.rows, *ends), ResolvedNames(kept.people, kept.codes)
         height = look.as_of.height
-        over = kept.since.height == height or _is_over(kept.since, old.next, wanted)
+        over = kept.since.height == height or _is_complete(kept.since, old.next, wanted)
         # Search results can change without a new payment, but an account's history cannot.
         held = True if over and (accounts or kept.since.height == height) else holds(kept.since)
         if held is False:
@@ -170,7 +172,7 @@ def page_of(
         new = find(replace(wanted, after=after))
         names = names_of(look, new.rows, listing.parties)
         if not new.rows and new.next is None and height - kept.since.height > MOVED_AFTER:
-            kept.since = Since(height, look.as_of.time_ms)
+            kept.since = CachedAt(height, look.as_of.time_ms)
             memory.keep(question, msgspec.msgpack.encode(kept))
         if wanted.newest_first and new.next is not None:
             return kept_now(new, names)  # the new rows alone fill a page
@@ -184,8 +186,8 @@ def page_of(
     return page
 
 
-def _question(
-    look: Look, viewer: Viewer, name: str, accounts: Sequence[bytes], wanted: Wanted
+def _cache_key(
+    look: ReadSnapshot, viewer: Viewer, name: str, accounts: Sequence[bytes], wanted: PaymentQuery
 ) -> bytes:
     """Return the cache key: everything that the result depends on, except the height.
 
@@ -207,7 +209,7 @@ def _question(
     )
 
 
-def _is_over(since: Since, next_: Place | None, wanted: Wanted) -> bool:
+def _is_complete(since: CachedAt, next_: Place | None, wanted: PaymentQuery) -> bool:
     """Return whether a page cached at `since`, with cursor `next_`, can gain no rows from later
     blocks.
     """
@@ -219,20 +221,20 @@ def _is_over(since: Since, next_: Place | None, wanted: Wanted) -> bool:
 
 
 def _joined(
-    parts: Sequence[tuple[FoundRows, Names]], limit: int
-) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], Names], ...]]:
+    parts: Sequence[tuple[FoundRows, ResolvedNames]], limit: int
+) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], ResolvedNames], ...]]:
     """Merge two consecutive pages into one. Also return the rows kept from each, with their
     names.
     """
     (first, first_names), (then, then_names) = parts
-    page = cut([*first.rows, *then.rows], limit, None)
+    page = truncate_page([*first.rows, *then.rows], limit, None)
     if page.next is None:
         page = FoundRows(page.rows, then.next, then.searched_to)
     end = len(first.rows)
     return page, (page.rows[:end], first_names), (page.rows[end:], then_names)
 
 
-def _lasts(look: Look, rows: Sequence[AnyRow], names: Names) -> bool:
+def _is_cacheable(look: ReadSnapshot, rows: Sequence[AnyRow], names: ResolvedNames) -> bool:
     """Return whether the rows can be cached, which requires that all their accounts and assets
     exist.
 
@@ -247,10 +249,10 @@ def _lasts(look: Look, rows: Sequence[AnyRow], names: Names) -> bool:
     return not look.connection.scalar(unknown)
 
 
-def _encoded(look: Look, found: FoundRows, names: Names) -> bytes:
+def _encoded(look: ReadSnapshot, found: FoundRows, names: ResolvedNames) -> bytes:
     return msgspec.msgpack.encode(
-        Kept(
-            since=Since(look.as_of.height, look.as_of.time_ms),
+        CachedPage(
+            since=CachedAt(look.as_of.height, look.as_of.time_ms),
             rows=[tuple(row) for row in found.rows],
             people=dict(names.people),
             codes=dict(names.codes),
@@ -260,7 +262,7 @@ def _encoded(look: Look, found: FoundRows, names: Names) -> bytes:
     )
 
 
-def _decoded(listing: Listing[T], answer: bytes) -> Kept[AnyRow] | None:
+def _decoded(listing: Listing[T], answer: bytes) -> CachedPage[AnyRow] | None:
     """Decode a cached page, or return None if the bytes are invalid."""
     try:
         return listing.decoder.decode(answer)
@@ -268,7 +270,7 @@ def _decoded(listing: Listing[T], answer: bytes) -> Kept[AnyRow] | None:
         return None
 
 
-def is_quiet(look: Look, accounts: Sequence[int], height: int) -> bool:
+def has_no_activity_since(look: ReadSnapshot, accounts: Sequence[int], height: int) -> bool:
     """Return True if a quick check shows that these accounts have no entries after block
     `height`.
     """
@@ -276,7 +278,7 @@ def is_quiet(look: Look, accounts: Sequence[int], height: int) -> bool:
         return False
     newest = _newest_entry(look.tables.entries)
     return all(
-        (look.connection.scalar(newest, {"account": account}) or 0) <= last_of(height)
+        (look.connection.scalar(newest, {"account": account}) or 0) <= last_position_in(height)
         for account in accounts
     )
 
@@ -294,13 +296,13 @@ def _newest_entry(entries: Table) -> Select[Any]:
     return select(func.max(of_each.subquery().c.newest))
 
 
-def was_paid_in_vain(look: Look, account: int, height: int) -> bool:
+def has_rejected_incoming_since(look: ReadSnapshot, account: int, height: int) -> bool:
     """Return whether a payment to this account was rejected after block `height`.
 
     A rejected payment has an entry only in the payer's account.
     """
     newest = look.connection.execute(_refused_to(look.tables.payments), {"account": account})
-    return (newest.scalar() or 0) > last_of(height)
+    return (newest.scalar() or 0) > last_position_in(height)
 
 
 @lru_cache(maxsize=4)

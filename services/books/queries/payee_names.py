@@ -7,19 +7,19 @@ service cannot be erased.
 from collections.abc import Mapping
 from dataclasses import replace
 
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Party
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.payee_directory import find, names_of
-from tallystick.services.personal_data.payee_entry import reading_of
+from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 
-def for_people(look: Look) -> Look:
+def for_people(look: ReadSnapshot) -> ReadSnapshot:
     """Return a copy of the snapshot whose queries include payee names."""
     return replace(look, names_payees=True)
 
 
-def named(look: Look, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[int, Party]:
+def named(look: ReadSnapshot, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[int, Party]:
     """Return `people` with names from the viewer's payee directory, if the snapshot includes payee
     names.
     """
@@ -35,11 +35,11 @@ def named(look: Look, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[in
     }
 
 
-def accounts_named(look: Look, viewer: Viewer, text: str) -> Mapping[bytes, str]:
+def find_payee_accounts(look: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
     """Return the accounts and names of the payees that match a name, IBAN or account number."""
     if look.vault is None or not _has_directory(viewer):
         return {}
-    marks = reading_of(text).marks
+    marks = parse_payee_query(text).marks
     found = find(look.connection, look.vault, viewer.bank or 0, marks, ended=True)
     payees = [each.payee for some in found.values() for each in some]
     return {payee.account: payee.name for payee in payees}

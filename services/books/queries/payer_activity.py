@@ -10,19 +10,21 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import last_of
+from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.index_ranges import PAYER, assets_held, settled
 from tallystick.services.books.queries.name_lookup import assets
 from tallystick.services.books.queries.row_mapping import AnyRow
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, PayerActivity
 
 SETTLED_MAX: Final = 1_000
 """Maximum number of recent settled payments counted per payer and asset."""
 
 
-def activity_since(look: Look, holds: Sequence[AnyRow]) -> dict[bytes, tuple[PayerActivity, ...]]:
+def activity_since(
+    look: ReadSnapshot, holds: Sequence[AnyRow]
+) -> dict[bytes, tuple[PayerActivity, ...]]:
     """Return the payer's later activity, per asset, for each held payment (a row of `waits`)."""
     by_payer: dict[int, list[AnyRow]] = defaultdict(list)
     for hold in holds:
@@ -36,12 +38,12 @@ def activity_since(look: Look, holds: Sequence[AnyRow]) -> dict[bytes, tuple[Pay
     return found
 
 
-def _later_payments(look: Look, payer: int, after: int) -> Mapping[Asset, Sequence[AnyRow]]:
+def _later_payments(look: ReadSnapshot, payer: int, after: int) -> Mapping[Asset, Sequence[AnyRow]]:
     """Return the payer's settled and still-held payments after a position, by asset, newest
     first.
     """
     entries, payments, waits = look.tables.entries.c, look.tables.payments.c, look.tables.waits.c
-    end = last_of(look.as_of.height)
+    end = last_position_in(look.as_of.height)
     columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
     paid = columns.join_from(
         look.tables.entries, look.tables.payments, payments.position == entries.position

@@ -12,14 +12,14 @@ from sqlalchemy import select
 from tallystick.network.proofs.payment_refs import REFUND, refund_name, refunded
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 AnyRow: TypeAlias = Any
 REFUNDS_SHOWN_MAX = 100
 """Maximum number of refunds listed for one payment. Each partial refund counts as one."""
 
 
-def refunds_in(look: Look, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
+def refunds_in(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
     """Map the position of each refund in `rows` to the position of the original payment."""
     named = {row.position: _named(row.request) for row in rows if row.request is not None}
     wanted = {place.position for place in named.values() if place is not None}
@@ -40,7 +40,7 @@ def refunds_in(look: Look, rows: Sequence[AnyRow]) -> Mapping[int, Place]:
     }
 
 
-def refunds_of(look: Look, place: Place) -> tuple[Place, ...]:
+def refunds_of(look: ReadSnapshot, place: Place) -> tuple[Place, ...]:
     """Return the positions of the settled refunds of the payment at `place`, oldest first."""
     payments = look.tables.payments.c
     paid = look.connection.execute(

@@ -13,9 +13,9 @@ from sqlalchemy import and_, select
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.index_ranges import PAYEE, side_range
-from tallystick.services.books.queries.name_lookup import assets, own_account
+from tallystick.services.books.queries.name_lookup import assets, require_readable_account
 from tallystick.services.books.queries.row_mapping import lines_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Line, Page
 from tallystick.services.books.visibility import Viewer
 
@@ -33,14 +33,14 @@ class ProcessingPayment:
 
 
 def request_payments(
-    look: Look, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+    look: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
 ) -> tuple[Page[Line], tuple[ProcessingPayment, ...]]:
     """Return one page of the request's settled payments, oldest first, and its held payments.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the viewer may not read the account.
     """
-    payee = own_account(look, viewer, account)
+    payee = require_readable_account(look, viewer, account)
     payments = look.tables.payments.c
     within = [payments.request == commitment, payments.payee == payee]
     if after is not None:
@@ -53,7 +53,7 @@ def request_payments(
     return page, _processing(look, payee, commitment)
 
 
-def _processing(look: Look, payee: int, commitment: bytes) -> tuple[ProcessingPayment, ...]:
+def _processing(look: ReadSnapshot, payee: int, commitment: bytes) -> tuple[ProcessingPayment, ...]:
     payments, waits = look.tables.payments.c, look.tables.waits.c
     same_payment = and_(waits.payer == payments.payer, waits.position == payments.position)
     rows = look.connection.execute(

@@ -14,39 +14,43 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.account_history import own_entries, ranges_of
 from tallystick.services.books.queries.active_limits import asset_codes
-from tallystick.services.books.queries.filter_sql import fitting, known_to
-from tallystick.services.books.queries.filters import Wanted
+from tallystick.services.books.queries.filter_sql import filter_conditions, visibility_conditions
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
+    distinct_reasons,
     entry_ranges,
     issued,
     of_bank,
     payment_range,
-    reasons_given,
     settled,
     side_range,
     unsettled,
 )
-from tallystick.services.books.queries.index_scan import FoundRows, Range, search, span_of
+from tallystick.services.books.queries.index_scan import FoundRows, IndexRange, search, span_of
 from tallystick.services.books.queries.late_opened_accounts import last_late_opening
-from tallystick.services.books.queries.name_lookup import account_number, asset_number, own_account
+from tallystick.services.books.queries.name_lookup import (
+    account_number,
+    asset_number,
+    require_readable_account,
+)
 from tallystick.services.books.queries.page_cache import (
     PAYMENTS,
-    Since,
-    is_quiet,
-    page_of,
-    was_paid_in_vain,
+    CachedAt,
+    cached_page,
+    has_no_activity_since,
+    has_rejected_incoming_since,
 )
 from tallystick.services.books.queries.row_mapping import lines_of, payments_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import KnownPayment, Line, Page
 from tallystick.services.books.visibility import Viewer
 
 TOUCHED_MAX: Final = 2_000
-"""Maximum number of payments for which `touched` lists the affected accounts."""
-_NOT_ITS_OWN: Final = (
+"""Maximum number of payments for which `affected_accounts` lists the affected accounts."""
+_REASONS_NOT_USING_ID: Final = (
     RejectReason.UNKNOWN_ACCOUNT,
     RejectReason.WRONG_KEYS,
     RejectReason.ID_TAKEN,
@@ -54,10 +58,10 @@ _NOT_ITS_OWN: Final = (
 """Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
-def payments(look: Look, viewer: Viewer, wanted: Wanted) -> Page[KnownPayment]:
+def payments(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[KnownPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
 
-    def find(part: Wanted) -> FoundRows:
+    def find(part: PaymentQuery) -> FoundRows:
         if viewer.is_customer:
             numbers = (account_number(look, account) for account in sorted(viewer.accounts))
             ranges = ranges_of(look, viewer, tuple(numbers), part)
@@ -65,19 +69,19 @@ def payments(look: Look, viewer: Viewer, wanted: Wanted) -> Page[KnownPayment]:
             ranges = [] if viewer.sees_nothing else _ranges(look, viewer, part)
         return search(look, ranges, span_of(look, viewer, part), part)
 
-    def holds(kept: Since) -> bool | None:
+    def holds(kept: CachedAt) -> bool | None:
         if not viewer.everything and kept.height < last_late_opening(look):
             return False
         if not isinstance(wanted.other, bytes):
             return None
         other = account_number(look, wanted.other)
-        quiet = is_quiet(look, (other,), kept.height)
-        return True if quiet and not was_paid_in_vain(look, other, kept.height) else None
+        quiet = has_no_activity_since(look, (other,), kept.height)
+        return True if quiet and not has_rejected_incoming_since(look, other, kept.height) else None
 
-    return page_of(look, viewer, PAYMENTS, (), wanted, find, holds)
+    return cached_page(look, viewer, PAYMENTS, (), wanted, find, holds)
 
 
-def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
+def entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
     """Return one page of the entries of all accounts that the viewer may read.
 
     A payment between two such accounts has one line for each, and both are always on the same page.
@@ -85,7 +89,7 @@ def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
     """
     if viewer.is_customer:
         return own_entries(look, viewer, wanted)
-    conditions = None if viewer.sees_nothing else fitting(look, viewer, wanted)
+    conditions = None if viewer.sees_nothing else filter_conditions(look, viewer, wanted)
     ranges = []
     if conditions is not None:
         rows, bank = look.tables.payments.c, viewer.bank or 0
@@ -102,7 +106,7 @@ def entries(look: Look, viewer: Viewer, wanted: Wanted) -> Page[Line]:
     return Page(lines_of(look, viewer, found.rows), look.as_of, found.next, found.searched_to)
 
 
-def touched(look: Look, after: Place) -> frozenset[bytes] | None:
+def affected_accounts(look: ReadSnapshot, after: Place) -> frozenset[bytes] | None:
     """Return the accounts affected by payments after position `after`.
 
     Returns None if there are more than `TOUCHED_MAX` such payments.
@@ -123,7 +127,7 @@ def touched(look: Look, after: Place) -> frozenset[bytes] | None:
     return frozenset(account for (account,) in found)
 
 
-def payment(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
+def payment(look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
     """Return the payment at a position, or the newest payment with a given (account, id).
 
     Raises `Refused(NOT_FOUND)` if it does not exist or the viewer may not see it. Ids can be
@@ -135,16 +139,16 @@ def payment(look: Look, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> K
     if seen:
         return seen[0]
     if not isinstance(which, Place):
-        own_account(look, viewer, which[0])
+        require_readable_account(look, viewer, which[0])
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 
-def _one(look: Look, which: Place | tuple[bytes, bytes]) -> Select[Any]:
+def _one(look: ReadSnapshot, which: Place | tuple[bytes, bytes]) -> Select[Any]:
     rows, columns = payment_range(look, (), ()).found, look.tables.payments.c
     if isinstance(which, Place):
         return rows.where(columns.position == which.position)
     account, id_ = which
-    not_its_own = columns.reason.in_([reason.number for reason in _NOT_ITS_OWN])
+    not_its_own = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])
     return (
         rows.where(
             columns.id_end == id_end(id_),
@@ -156,7 +160,7 @@ def _one(look: Look, which: Place | tuple[bytes, bytes]) -> Select[Any]:
     )
 
 
-def _issues_of(look: Look, wanted: Wanted) -> list[tuple[ColumnElement[bool], ...]]:
+def _issues_of(look: ReadSnapshot, wanted: PaymentQuery) -> list[tuple[ColumnElement[bool], ...]]:
     """Return, for each requested asset, the conditions that select its range in the issuance
     index.
     """
@@ -165,13 +169,13 @@ def _issues_of(look: Look, wanted: Wanted) -> list[tuple[ColumnElement[bool], ..
     return [(rows.asset == asset_number(look, code), issued(look)) for code in codes]
 
 
-def _ranges(look: Look, viewer: Viewer, wanted: Wanted) -> list[Range]:
+def _ranges(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> list[IndexRange]:
     """Return the index ranges to scan for a bank's or a supervisor's query."""
-    conditions = fitting(look, viewer, wanted)
+    conditions = filter_conditions(look, viewer, wanted)
     if conditions is None:
         return []
     rows, other = look.tables.payments.c, wanted.other
-    conditions += known_to(look, viewer)
+    conditions += visibility_conditions(look, viewer)
     of_asset: list[ColumnElement[bool]] = []
     if wanted.asset is not None:
         of_asset.append(rows.asset == asset_number(look, wanted.asset))
@@ -188,7 +192,7 @@ def _ranges(look: Look, viewer: Viewer, wanted: Wanted) -> list[Range]:
     if not wanted.is_unsettled:
         within = _issues_of(look, wanted) if wanted.issues else [()]
         return [payment_range(look, each, conditions) for each in within]
-    reasons = reasons_given(look) if wanted.reason is None else [wanted.reason.number]
+    reasons = distinct_reasons(look) if wanted.reason is None else [wanted.reason.number]
     return [
         payment_range(look, (rows.reason == reason, unsettled(look)), conditions)
         for reason in reasons

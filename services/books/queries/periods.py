@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, literal_column, select
 
 from tallystick.network.wire.date_periods import days_of, midnight_ms
 from tallystick.services.books.cursor import INDEX_BITS
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Period:
     """Equal to `first_height` - 1 if the period has no blocks."""
 
 
-def height_at(look: Look, time_ms: int) -> int:
+def height_at(look: ReadSnapshot, time_ms: int) -> int:
     """Return the height of the last block at or before `time_ms`, or 0 if there is none."""
     blocks = look.tables.blocks.c
     found = look.connection.execute(
@@ -40,7 +40,7 @@ def height_at(look: Look, time_ms: int) -> int:
     return found or 0
 
 
-def time_of(look: Look, height: int) -> int:
+def time_of(look: ReadSnapshot, height: int) -> int:
     """Return a block's timestamp in milliseconds, or 0 if the block is not indexed."""
     blocks = look.tables.blocks.c
     return look.connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
@@ -51,16 +51,16 @@ def height_in(position: ColumnElement[int]) -> ColumnElement[int]:
     return position.op(">>")(literal_column(str(INDEX_BITS)))
 
 
-def period_of(look: Look, text: str, zone: ZoneInfo) -> Period:
+def period_of(look: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
     """Parse a year, month or day (`2026`, `2026-12`, `2026-12-23`) into a period.
 
     Raises `Refused(BAD_REQUEST)` for any other text.
     """
     begin, end = days_of(text)
-    return between(look, midnight_ms(begin, zone), midnight_ms(end, zone))
+    return period_between(look, midnight_ms(begin, zone), midnight_ms(end, zone))
 
 
-def between(look: Look, begin_ms: int, end_ms: int) -> Period:
+def period_between(look: ReadSnapshot, begin_ms: int, end_ms: int) -> Period:
     """Return the period from `begin_ms` (inclusive) to `end_ms` (exclusive)."""
     first, last = height_at(look, begin_ms - 1) + 1, height_at(look, end_ms - 1)
     return Period(begin_ms, end_ms, first, last)

@@ -1,4 +1,4 @@
-"""Point-in-time queries: a read snapshot (`Look`) that returns the results of an earlier moment.
+"""Point-in-time queries: a read snapshot (`ReadSnapshot`) that returns the results of an earlier moment.
 
     then = as_of(look, day.to_ms)
     near_limits(then, viewer)  # accounts near a limit at the end of that day
@@ -10,11 +10,11 @@ current form, such as an account's tier, are reconstructed for that height (`tie
 from dataclasses import replace
 
 from tallystick.services.books.queries.periods import height_at, time_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf
 
 
-def as_of(look: Look, time_ms: int) -> Look:
+def as_of(look: ReadSnapshot, time_ms: int) -> ReadSnapshot:
     """Return a snapshot as of the last block before `time_ms`, or `look` itself if it has no later
     block.
     """

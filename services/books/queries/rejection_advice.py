@@ -21,11 +21,11 @@ from tallystick.services.books.view_models import Asset
 from tallystick.wallet.core.change_description import score
 
 MINUS: Final = "\N{MINUS SIGN}"
-CAP: Final = 1
+PER_PAYMENT_RULE: Final = 1
 """Rule R01: the per-payment limit."""
-PEOPLE: Final = 2
+REVIEW_RULE: Final = 2
 """Rule R02: the maximum amount that a reviewer may release."""
-ROLLING: Final = 4
+ROLLING_TOTAL_RULE: Final = 4
 """Rule R04: the rolling 24-hour limit."""
 MISSING_VERSION: Final = 0
 """The version recorded in a finding when the rule has no configured limit."""
@@ -259,7 +259,7 @@ def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
     )
 
 
-def finding_says(finding: Finding, asset: Asset, asked_minor: int) -> str:
+def describe_finding(finding: Finding, asset: Asset, asked_minor: int) -> str:
     """Describe an AML finding in one sentence.
 
     Example: `9,800.00 of 10,000.00 USD used in 24 hours; this payment needs 500.00.`
@@ -273,22 +273,22 @@ def finding_says(finding: Finding, asset: Asset, asked_minor: int) -> str:
         return (
             f"No {asset.code} limit is set for this account's tier, so the payment is not allowed."
         )
-    if finding.rule == CAP:
+    if finding.rule == PER_PAYMENT_RULE:
         return f"The per-payment limit is {limit}; this payment is {written(asked_minor)}."
-    if finding.rule == PEOPLE:
+    if finding.rule == REVIEW_RULE:
         return f"A reviewer at the payer's bank can release payments of up to {limit}."
-    if finding.rule == ROLLING:
+    if finding.rule == ROLLING_TOTAL_RULE:
         used = written(max(0, finding.observed_minor - asked_minor))
         return f"{used} of {limit} used in 24 hours; this payment needs {written(asked_minor)}."
     if finding.rule == R28:
-        return _score_says(finding)
+        return _describe_score(finding)
     return (
         f"Rule R{finding.rule:02} measured {written(finding.observed_minor)} against a limit of "
         f"{limit}."
     )
 
 
-def _score_says(finding: Finding) -> str:
+def _describe_score(finding: Finding) -> str:
     """Describe the fraud score that rule R28 evaluated, and the action that resulted."""
     follows = {
         REPORT: " The payment was flagged but not held.",
@@ -300,7 +300,7 @@ def _score_says(finding: Finding) -> str:
     return f"The fraud score is {seen}; a score of {high} or more is considered high.{follows}"
 
 
-def strongest(findings: tuple[Finding, ...]) -> Finding | None:
+def most_severe_finding(findings: tuple[Finding, ...]) -> Finding | None:
     """Return the finding with the most severe outcome (the first in a tie), or None if there are
     none.
     """

@@ -12,8 +12,8 @@ from tallystick.network.proofs.receipts import INTERIM, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries.name_lookup import own_account
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
@@ -26,14 +26,16 @@ _LEAVE_THE_ID: Final = (
 )
 
 
-def returned(look: Look, viewer: Viewer, account: bytes, place: Place) -> tuple[int, int, AsOf]:
+def returned(
+    look: ReadSnapshot, viewer: Viewer, account: bytes, place: Place
+) -> tuple[int, int, AsOf]:
     """Return the settled and the pending amount of a payment's returns, in minor units.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the viewer may not read the account; NOT_FOUND if the account
             received no payment at this position.
     """
-    payee = own_account(look, viewer, account)
+    payee = require_readable_account(look, viewer, account)
     payments, accounts = look.tables.payments.c, look.tables.accounts
     paid = look.connection.execute(
         select(payments.id, payments.payer, payments.asset, accounts.c.participant)

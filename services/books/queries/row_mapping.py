@@ -8,18 +8,18 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import INTERIM, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.cursor import last_of, place_at
+from tallystick.services.books.cursor import last_position_in, place_at
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.unknown_entries import UnknownStatus, known_findings, status_of
-from tallystick.services.books.view_models import Asset, KnownPayment, Line, Party, Waited
-from tallystick.services.books.visibility import RULED, SEEN, Shown, Viewer
+from tallystick.services.books.view_models import Asset, HoldOutcome, KnownPayment, Line, Party
+from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, Viewer
 
 
-def waited_in(look: Look, rows: Sequence[Any]) -> Mapping[int, Waited]:
+def hold_outcomes_in(look: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, HoldOutcome]:
     """Return the digest and end position of each held payment in `rows`, keyed by its position.
 
     The ledger keeps the interim "held" outcome permanently, so that row alone does not show whether
@@ -28,7 +28,7 @@ def waited_in(look: Look, rows: Sequence[Any]) -> Mapping[int, Waited]:
     held = [row for row in rows if row.status in INTERIM]
     if not held:
         return {}
-    waits, end = look.tables.waits.c, last_of(look.as_of.height)
+    waits, end = look.tables.waits.c, last_position_in(look.as_of.height)
     found = look.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
             waits.payer.in_(sorted({row.payer for row in held})),
@@ -36,7 +36,7 @@ def waited_in(look: Look, rows: Sequence[Any]) -> Mapping[int, Waited]:
         )
     )
     return {
-        row.position: Waited(
+        row.position: HoldOutcome(
             row.digest, None if row.ended is None or row.ended > end else place_at(row.ended)
         )
         for row in found
@@ -52,21 +52,21 @@ AnyRow: TypeAlias = Any
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class ResolvedNames:
     """The accounts and assets that a set of rows refers to, keyed by their internal numbers."""
 
     people: Mapping[int, Party]
     codes: Mapping[int, Asset]
 
 
-def names_of(look: Look, rows: Sequence[AnyRow], columns: Sequence[str]) -> Names:
+def names_of(look: ReadSnapshot, rows: Sequence[AnyRow], columns: Sequence[str]) -> ResolvedNames:
     """Look up the accounts referenced in `columns` of these rows, and the rows' assets."""
     numbers = {getattr(row, column) for row in rows for column in columns}
-    return Names(parties(look, numbers), assets(look, {row.asset for row in rows}))
+    return ResolvedNames(parties(look, numbers), assets(look, {row.asset for row in rows}))
 
 
 def lines_of(
-    look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
+    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], found: ResolvedNames | None = None
 ) -> tuple[Line, ...]:
     """Convert entry rows into history lines, omitting what the viewer may not see.
 
@@ -75,7 +75,7 @@ def lines_of(
     found = found or names_of(look, rows, LINE_PARTIES)
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
-    refunds, waited = refunds_in(look, rows), waited_in(look, rows)
+    refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
     lines = []
     for row in rows:
         shown = _shown(viewer, people[row.payer], people.get(row.payee))
@@ -109,7 +109,7 @@ def lines_of(
 
 
 def payments_of(
-    look: Look, viewer: Viewer, rows: Sequence[AnyRow], found: Names | None = None
+    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], found: ResolvedNames | None = None
 ) -> tuple[KnownPayment, ...]:
     """Convert rows into payments, dropping duplicates and those that the viewer may not see.
 
@@ -118,7 +118,7 @@ def payments_of(
     found = found or names_of(look, rows, PAYMENT_PARTIES)
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
-    refunds, waited = refunds_in(look, rows), waited_in(look, rows)
+    refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
     payments: dict[int, KnownPayment] = {}
     for row in rows:
         payer, payee = people[row.payer], people.get(row.payee)
@@ -147,38 +147,40 @@ def payments_of(
 
 
 def _references(
-    look: Look, viewer: Viewer, rows: Sequence[AnyRow], people: Mapping[int, Party]
-) -> Mapping[payment_references.Named, str]:
+    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], people: Mapping[int, Party]
+) -> Mapping[payment_references.PaymentKey, str]:
     """Return the payment references for these rows that the viewer may read."""
     if look.vault is None:
         return {}
     wanted = {
         (people[row.payer].account, row.id)
         for row in rows
-        if Shown.REFERENCE in _shown(viewer, people[row.payer], people.get(row.payee))
+        if PaymentDetail.REFERENCE in _shown(viewer, people[row.payer], people.get(row.payee))
     }
     return payment_references.of(look.connection, look.vault, wanted) if wanted else {}
 
 
-def _shown(viewer: Viewer, payer: Party, payee: Party | None) -> frozenset[Shown]:
+def _shown(viewer: Viewer, payer: Party, payee: Party | None) -> frozenset[PaymentDetail]:
     if payee is None:
-        return SEEN[viewer.side(payer.account, payer.participant, None, None)]
+        return VISIBLE_DETAILS[viewer.side(payer.account, payer.participant, None, None)]
     side = viewer.side(payer.account, payer.participant, payee.account, payee.participant)
-    return SEEN[side]
+    return VISIBLE_DETAILS[side]
 
 
-def _is_seen(row: AnyRow, shown: frozenset[Shown]) -> bool:
+def _is_seen(row: AnyRow, shown: frozenset[PaymentDetail]) -> bool:
     if row.status == Status.HELD:
-        return Shown.WAITS in shown
-    return (Shown.SETTLED if row.status == Status.SETTLED else Shown.UNSETTLED) in shown
+        return PaymentDetail.WAITS in shown
+    return (
+        PaymentDetail.SETTLED if row.status == Status.SETTLED else PaymentDetail.UNSETTLED
+    ) in shown
 
 
-def _reason(row: AnyRow, shown: frozenset[Shown]) -> RejectReason | None:
+def _reason(row: AnyRow, shown: frozenset[PaymentDetail]) -> RejectReason | None:
     reason = BY_NUMBER.get(row.reason)
-    return None if reason in RULED and Shown.RULED not in shown else reason
+    return None if reason in RULED and PaymentDetail.RULED not in shown else reason
 
 
-def _findings(row: AnyRow, shown: frozenset[Shown]) -> tuple[Finding, ...]:
-    if row.findings is None or Shown.FINDINGS not in shown:
+def _findings(row: AnyRow, shown: frozenset[PaymentDetail]) -> tuple[Finding, ...]:
+    if row.findings is None or PaymentDetail.FINDINGS not in shown:
         return ()
     return known_findings(row.findings)

@@ -10,15 +10,15 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Select, func, select
 
-from tallystick.services.books.queries.index_scan import Span
+from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.periods import height_in
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 
-FEW: Final = 1_024
+INDIVIDUAL_ENTRIES_MAX: Final = 1_024
 """Maximum number of entries read individually. Larger ranges use each chunk's lowest balance."""
 
 
-class Standing(NamedTuple):
+class RunningTotals(NamedTuple):
     """An account's running totals in one asset."""
 
     number: int
@@ -28,12 +28,12 @@ class Standing(NamedTuple):
     position: int | None
     """Position of the last entry, or None if there are no entries."""
 
-    def sent_since(self, earlier: "Standing") -> int:
+    def sent_since(self, earlier: "RunningTotals") -> int:
         """Return how much left the account after `earlier`, in minor units."""
         return self.out_minor - earlier.out_minor
 
 
-class Low(NamedTuple):
+class BalancePoint(NamedTuple):
     """A balance, with the position and time of the entry that produced it."""
 
     balance_minor: int
@@ -41,7 +41,7 @@ class Low(NamedTuple):
     time_ms: int
 
 
-def standing(look: Look, account: int, asset: int, position: int) -> Standing:
+def running_totals_at(look: ReadSnapshot, account: int, asset: int, position: int) -> RunningTotals:
     """Return the account's running totals after its last entry at or before `position`."""
     entries = look.tables.entries.c
     last = look.connection.execute(
@@ -57,12 +57,14 @@ def standing(look: Look, account: int, asset: int, position: int) -> Standing:
         .limit(1)
     ).one_or_none()
     if last is None:
-        return Standing(0, 0, 0, None)
+        return RunningTotals(0, 0, 0, None)
     out_minor = last.out_minor + (last.out_turns << 63)
-    return Standing(last.number, last.balance_minor, out_minor, last.position)
+    return RunningTotals(last.number, last.balance_minor, out_minor, last.position)
 
 
-def lowest(look: Look, account: int, asset: int, span: Span) -> Low | None:
+def lowest_balance(
+    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+) -> BalancePoint | None:
     """Return the account's lowest balance in the span, or None if it has no entries there.
 
     Ties go to the earliest entry.
@@ -70,22 +72,30 @@ def lowest(look: Look, account: int, asset: int, span: Span) -> Low | None:
     return min(_ends(look, account, asset, span), default=None)
 
 
-def lows(look: Look, account: int, asset: int, span: Span) -> list[Low]:
+def sampled_balances(
+    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+) -> list[BalancePoint]:
     """Return a sample of the account's balances in the span, in ledger order, including the lowest.
 
-    Returns every balance if there are at most `FEW`, and otherwise the lowest of each chunk.
+    Returns every balance if there are at most `INDIVIDUAL_ENTRIES_MAX`, and otherwise the lowest of each chunk.
     """
-    few = _entries(look, account, asset, span).order_by(*_order(look)).limit(FEW + 1)
+    few = (
+        _entries(look, account, asset, span)
+        .order_by(*_order(look))
+        .limit(INDIVIDUAL_ENTRIES_MAX + 1)
+    )
     rows = look.connection.execute(few).all()
-    if len(rows) <= FEW:
-        return [Low(*row) for row in rows]
+    if len(rows) <= INDIVIDUAL_ENTRIES_MAX:
+        return [BalancePoint(*row) for row in rows]
     inner = look.connection.execute(_stretches(look, account, asset, span)).all()
-    found = {*_ends(look, account, asset, span), *(Low(*row) for row in inner)}
+    found = {*_ends(look, account, asset, span), *(BalancePoint(*row) for row in inner)}
     # The first chunk's lowest balance may precede the span.
     return sorted((low for low in found if low.position >= span.low), key=lambda low: low.position)
 
 
-def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
+def _ends(
+    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+) -> Iterator[BalancePoint]:
     """Yield the lowest balance before, within and after the span's complete chunks (up to three
     values).
     """
@@ -103,18 +113,18 @@ def _ends(look: Look, account: int, asset: int, span: Span) -> Iterator[Low]:
         # The first chunk that ends in the span may start before it, and the last chunk is
         # incomplete.
         parts = [
-            _entries(look, account, asset, Span(span.low, first)),
-            _stretches(look, account, asset, Span(first + 1, last)),
-            _entries(look, account, asset, Span(last + 1, span.high)),
+            _entries(look, account, asset, PositionSpan(span.low, first)),
+            _stretches(look, account, asset, PositionSpan(first + 1, last)),
+            _entries(look, account, asset, PositionSpan(last + 1, span.high)),
         ]
     for part in parts:
         its = part.order_by(None).order_by(part.selected_columns[0], part.selected_columns[1])
         row = look.connection.execute(its.limit(1)).one_or_none()
         if row is not None:
-            yield Low(*row)
+            yield BalancePoint(*row)
 
 
-def _entries(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
+def _entries(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
     """Build the query for the balance, position and time of each entry in the span."""
     entries = look.tables.entries.c
     time_ms = _time_of(look, entries.position)
@@ -125,12 +135,12 @@ def _entries(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
     )
 
 
-def _order(look: Look) -> tuple[ColumnElement[int], ...]:
+def _order(look: ReadSnapshot) -> tuple[ColumnElement[int], ...]:
     entries = look.tables.entries.c
     return entries.position, entries.side
 
 
-def _stretches(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
+def _stretches(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
     """Build the query for the lowest balance, with position and time, of each chunk that ends in
     the span.
     """
@@ -147,6 +157,6 @@ def _stretches(look: Look, account: int, asset: int, span: Span) -> Select[Any]:
     )
 
 
-def _time_of(look: Look, position: ColumnElement[int]) -> ColumnElement[int]:
+def _time_of(look: ReadSnapshot, position: ColumnElement[int]) -> ColumnElement[int]:
     blocks = look.tables.blocks.c
     return select(blocks.time_ms).where(blocks.height == height_in(position)).scalar_subquery()

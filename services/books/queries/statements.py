@@ -9,15 +9,24 @@ from typing import Final
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import first_of, last_of, place_at
-from tallystick.services.books.queries.account_history import height_of
+from tallystick.services.books.cursor import first_position_in, last_position_in, place_at
+from tallystick.services.books.queries.account_history import resolve_height
 from tallystick.services.books.queries.index_ranges import assets_held
-from tallystick.services.books.queries.index_scan import Span
-from tallystick.services.books.queries.name_lookup import asset_number, assets, own_account
-from tallystick.services.books.queries.periods import between
-from tallystick.services.books.queries.running_totals import Low, lowest, lows, standing
-from tallystick.services.books.queries.totals_cache import TOTALS, sums_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.index_scan import PositionSpan
+from tallystick.services.books.queries.name_lookup import (
+    asset_number,
+    assets,
+    require_readable_account,
+)
+from tallystick.services.books.queries.periods import period_between
+from tallystick.services.books.queries.running_totals import (
+    BalancePoint,
+    lowest_balance,
+    running_totals_at,
+    sampled_balances,
+)
+from tallystick.services.books.queries.totals_cache import TOTALS, cached_sums
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Point, Totals
 from tallystick.services.books.visibility import Viewer
 
@@ -26,7 +35,7 @@ POINTS_MAX: Final = 1_000
 
 
 def statement(
-    look: Look,
+    look: ReadSnapshot,
     viewer: Viewer,
     account: bytes,
     first_height: int,
@@ -39,30 +48,32 @@ def statement(
     denotes a period without blocks. Raises `Refused(BAD_REQUEST)` if `last_height` is lower than
     that.
     """
-    number = own_account(look, viewer, account)
+    number = require_readable_account(look, viewer, account)
     if not 1 <= first_height <= last_height + 1:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "Invalid block range: the first block must be at least 1 and not after the last block.",
         )
-    height_of(look, last_height)
+    resolve_height(look, last_height)
     chosen = None if asset is None else asset_number(look, asset)
 
     def compute() -> tuple[Totals, ...]:
         held = assets(look, [each for each in assets_held(look, number) if chosen in (None, each)])
-        span = Span(first_of(first_height), last_of(last_height))
+        span = PositionSpan(first_position_in(first_height), last_position_in(last_height))
         found = [_totals(look, number, *each, span) for each in held.items()]
         return tuple(sorted(found, key=lambda totals: totals.asset.code))
 
     about = "totals", first_height, asset
-    return sums_of(look, (account, number), about, last_height, TOTALS, compute)
+    return cached_sums(look, (account, number), about, last_height, TOTALS, compute)
 
 
-def _totals(look: Look, account: int, number: int, asset: Asset, span: Span) -> Totals:
-    before = standing(look, account, number, span.low - 1)
-    after = standing(look, account, number, span.high)
+def _totals(
+    look: ReadSnapshot, account: int, number: int, asset: Asset, span: PositionSpan
+) -> Totals:
+    before = running_totals_at(look, account, number, span.low - 1)
+    after = running_totals_at(look, account, number, span.high)
     out_minor = after.sent_since(before)
-    low = lowest(look, account, number, span)
+    low = lowest_balance(look, account, number, span)
     fell = low is not None and low.balance_minor < before.balance_minor
     return Totals(
         asset=asset,
@@ -77,7 +88,7 @@ def _totals(look: Look, account: int, number: int, asset: Asset, span: Span) -> 
 
 
 def curve(
-    look: Look,
+    look: ReadSnapshot,
     viewer: Viewer,
     account: bytes,
     asset: str,
@@ -90,19 +101,21 @@ def curve(
     The chart has the opening balance, at most `points` changes, and the closing or current balance.
     If there are more changes, each step shows the lowest balance in its interval.
     """
-    number = own_account(look, viewer, account)
+    number = require_readable_account(look, viewer, account)
     if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
         raise Refused(
             RejectReason.BAD_REQUEST,
             f"A balance chart requires 1 to {POINTS_MAX} points and a start time before the "
             "end time.",
         )
-    code, period = asset_number(look, asset), between(look, from_ms, to_ms)
-    span = Span(first_of(period.first_height), last_of(period.last_height))
-    opening = standing(look, number, code, span.low - 1).balance_minor
-    closing = standing(look, number, code, span.high).balance_minor
+    code, period = asset_number(look, asset), period_between(look, from_ms, to_ms)
+    span = PositionSpan(
+        first_position_in(period.first_height), last_position_in(period.last_height)
+    )
+    opening = running_totals_at(look, number, code, span.low - 1).balance_minor
+    closing = running_totals_at(look, number, code, span.high).balance_minor
     end_ms = max(from_ms, min(to_ms, look.as_of.time_ms))
-    balances = lows(look, number, code, span)
+    balances = sampled_balances(look, number, code, span)
     changes = [
         low
         for low, balance in zip(
@@ -118,7 +131,9 @@ def curve(
     )
 
 
-def _steps(changes: Sequence[Low], from_ms: int, end_ms: int, points: int) -> Iterator[Low]:
+def _steps(
+    changes: Sequence[BalancePoint], from_ms: int, end_ms: int, points: int
+) -> Iterator[BalancePoint]:
     """Reduce `changes` to at most `points` values by taking the lowest balance in equal time
     intervals.
     """

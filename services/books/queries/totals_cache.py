@@ -10,14 +10,14 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from tallystick.services.books.queries.index_ranges import assets_held
-from tallystick.services.books.queries.page_cache import is_quiet
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.page_cache import has_no_activity_since
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, Totals
 
 S = TypeVar("S")
 
 
-class Sums(msgspec.Struct, Generic[S], array_like=True):
+class CachedSums(msgspec.Struct, Generic[S], array_like=True):
     """A cached set of balances or totals."""
 
     height: int
@@ -28,16 +28,16 @@ class Sums(msgspec.Struct, Generic[S], array_like=True):
     sums: tuple[S, ...]
 
 
-BALANCES: Final = msgspec.msgpack.Decoder(Sums[Balance])
-TOTALS: Final = msgspec.msgpack.Decoder(Sums[Totals])
+BALANCES: Final = msgspec.msgpack.Decoder(CachedSums[Balance])
+TOTALS: Final = msgspec.msgpack.Decoder(CachedSums[Totals])
 
 
-def sums_of(
-    look: Look,
+def cached_sums(
+    look: ReadSnapshot,
     account: tuple[bytes, int],
     about: Sequence[object],
     until: int,
-    decoder: msgspec.msgpack.Decoder[Sums[S]],
+    decoder: msgspec.msgpack.Decoder[CachedSums[S]],
     compute: Callable[[], tuple[S, ...]],
 ) -> tuple[S, ...]:
     """Return the result of `compute()`, from the cache if it is still valid.
@@ -63,10 +63,10 @@ def sums_of(
         if kept.height > newest:
             return None
         over = end is not None or kept.height == newest
-        return kept.sums if over or is_quiet(look, (number,), kept.height) else None
+        return kept.sums if over or has_no_activity_since(look, (number,), kept.height) else None
 
     sums = memory.recall(question, fits)
     if sums is None:
         sums = compute()
-        memory.keep(question, msgspec.msgpack.encode(Sums(newest, name, end, sums)))
+        memory.keep(question, msgspec.msgpack.encode(CachedSums(newest, name, end, sums)))
     return sums

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from sqlalchemy import or_, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import first_of, last_of
+from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.name_lookup import asset_number
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Totals
 
 
@@ -35,11 +35,11 @@ class Turnover:
 
 
 def turnover(
-    look: Look, account: int, totals: Totals, first_height: int, last_height: int
+    look: ReadSnapshot, account: int, totals: Totals, first_height: int, last_height: int
 ) -> Turnover:
     """Return the turnover of an account, given its totals for the same blocks."""
     waits, payments = look.tables.waits.c, look.tables.payments.c
-    low, high = first_of(first_height), last_of(last_height)
+    low, high = first_position_in(first_height), last_position_in(last_height)
     status = select(payments.status).where(payments.position == waits.ended).scalar_subquery()
     holds = look.connection.execute(
         select(waits.amount_minor, waits.position, waits.ended, status).where(

@@ -14,13 +14,13 @@ class Amount:
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class TimestampCell:
     """A timestamp, as Unix time in milliseconds."""
 
     ms: int
 
 
-Cell: TypeAlias = str | int | Amount | Moment | None
+Cell: TypeAlias = str | int | Amount | TimestampCell | None
 """The value of one cell. None is an empty cell."""
 Row: TypeAlias = Sequence[Cell]
 

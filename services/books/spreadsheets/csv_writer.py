@@ -12,8 +12,8 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.wire.money import format_amount
-from tallystick.services.books.spreadsheets.cells import Amount, Cell, Moment, Row
-from tallystick.wallet.tabular.spreadsheet_writer import guarded
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Row, TimestampCell
+from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel reads Zürich as ZÃ¼rich."""
@@ -25,7 +25,7 @@ _WITH_POINT: Final = frozenset(["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", 
 
 
 @dataclass(frozen=True, slots=True)
-class Style:
+class CsvStyle:
     """The formatting options of a CSV file."""
 
     separator: str = ","
@@ -36,11 +36,11 @@ class Style:
     """
 
 
-PLAIN: Final = Style()
+PLAIN: Final = CsvStyle()
 """The machine-readable style."""
 
 
-def style_for(languages: str, decimal: str = "") -> Style:
+def style_for(languages: str, decimal: str = "") -> CsvStyle:
     """Return the CSV style that suits a user's spreadsheet application.
 
     `decimal` ("comma" or "point") sets the decimal mark. If it is empty, the first of the browser's
@@ -53,10 +53,10 @@ def style_for(languages: str, decimal: str = "") -> Style:
         comma = decimal == "comma"
     # Excel expects semicolons wherever the decimal mark is a comma, and also in Switzerland.
     separator = ";" if comma or country.upper() in {"CH", "LI"} else ","
-    return Style(separator, "," if comma else ".", for_people=True)
+    return CsvStyle(separator, "," if comma else ".", for_people=True)
 
 
-def csv_text(rows: Sequence[Row], zone: ZoneInfo, style: Style = PLAIN) -> str:
+def csv_text(rows: Sequence[Row], zone: ZoneInfo, style: CsvStyle = PLAIN) -> str:
     """Format rows as CSV text."""
     text = io.StringIO()
     writer = csv.writer(text, delimiter=style.separator, lineterminator="\r\n")
@@ -64,17 +64,17 @@ def csv_text(rows: Sequence[Row], zone: ZoneInfo, style: Style = PLAIN) -> str:
     return text.getvalue()
 
 
-def _written(cell: Cell, zone: ZoneInfo, style: Style) -> str:
+def _written(cell: Cell, zone: ZoneInfo, style: CsvStyle) -> str:
     match cell:
         case None:
             return ""
         case str():
-            return guarded(cell)
+            return escape_formulas(cell)
         case int():
             return str(cell)
         case Amount(minor, exponent):
             return format_amount(minor, exponent).replace(".", style.decimal)
-        case Moment(ms):
+        case TimestampCell(ms):
             moment = datetime.fromtimestamp(ms / 1000, zone)
             if style.for_people:
                 return moment.strftime("%Y-%m-%d %H:%M:%S")

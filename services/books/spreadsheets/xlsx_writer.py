@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.wire.money import format_amount
-from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Moment, Row
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 
 if TYPE_CHECKING:
     from xlsxwriter import Format, Worksheet
@@ -88,7 +88,7 @@ class Workbook:
             case Amount(minor, exponent):
                 number = minor / 10**exponent
                 self._sheet.write_number(self._at, column, number, self._decimals(exponent))
-            case Moment(ms):
+            case TimestampCell(ms):
                 moment = datetime.fromtimestamp(ms // 1000, self._zone).replace(tzinfo=None)
                 self._sheet.write_datetime(self._at, column, moment, self._moment)
 

@@ -11,7 +11,7 @@ from tallystick.services.personal_data.identifiers import account_mark
 from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import PersonId, Vault
 
-HOUSE: Final = "house:books"
+BANK_PERSON_MARK: Final = "house:books"
 """Identifier of the pseudo-person whose key encrypts the bank's own data."""
 
 
@@ -20,12 +20,12 @@ def holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
     return vault.persons([[account_mark(account)] for account in accounts])
 
 
-def written(people: Iterable[PersonId]) -> bytes:
+def encode_people(people: Iterable[PersonId]) -> bytes:
     """Encode person ids for the `people` column."""
     return b"".join(people)
 
 
-def people_in(column: bytes) -> list[PersonId]:
+def decode_people(column: bytes) -> list[PersonId]:
     """Decode the person ids in a `people` column."""
     if len(column) == ID_BYTES:  # the common case
         return [PersonId(column)]

@@ -14,7 +14,7 @@ AUTHOR_MAX: Final = 160
 """Width of the `author` column, in characters."""
 
 
-class Said(NamedTuple):
+class DispositionRecord(NamedTuple):
     """One institution's latest disposition of one payment."""
 
     position: int
@@ -23,28 +23,30 @@ class Said(NamedTuple):
     is_fraud: bool
 
 
-def has_tables(connection: Connection) -> bool:
+def has_fraud_tables(connection: Connection) -> bool:
     """Return whether the store has the fraud tables. A store from an earlier release does not."""
     return inspect(connection).has_table(VERDICTS.name)
 
 
-def house_of(viewer: Viewer) -> int | None:
+def institution_of(viewer: Viewer) -> int | None:
     """Return the viewer's institution: `SUPERVISOR`, their bank's id, or None if they have neither
     role.
     """
     return SUPERVISOR if viewer.everything else viewer.bank
 
 
-def verdicts(connection: Connection) -> list[Said]:
+def verdicts(connection: Connection) -> list[DispositionRecord]:
     """Return all dispositions in ledger order, with the supervisor's before the bank's."""
-    if not has_tables(connection):
+    if not has_fraud_tables(connection):
         return []
     rows = VERDICTS.c
     asked = select(rows.position, rows.house, rows.is_fraud).order_by(rows.position, rows.house)
-    return [Said(*row) for row in connection.execute(asked)]
+    return [DispositionRecord(*row) for row in connection.execute(asked)]
 
 
-def say(connection: Connection, said: Said, author: str, now_ms: int) -> None:
+def store_disposition(
+    connection: Connection, said: DispositionRecord, author: str, now_ms: int
+) -> None:
     """Store a disposition, and move the institution's previous one to `VERDICT_HISTORY`."""
     rows = VERDICTS.c
     replaced = connection.execute(

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 from sqlalchemy import Boolean, Column, Index, LargeBinary, SmallInteger, String, Table
 
-from tallystick.services.books.store.tables import KEPT
+from tallystick.services.books.store.tables import STORE_METADATA
 from tallystick.services.books.tables import Number
 
 SUPERVISOR: Final = -1
@@ -26,7 +26,7 @@ class Reason(Struct, frozen=True, array_like=True):
 
 NOTICES: Final = Table(
     "fraud_notices",
-    KEPT,
+    STORE_METADATA,
     Column("position", Number, primary_key=True, autoincrement=False),
     Column("bank", Number, nullable=False),
     Column("score", SmallInteger, nullable=False),
@@ -45,7 +45,7 @@ Index("fraud_notices_high", NOTICES.c.is_high, NOTICES.c.position)
 
 VERDICTS: Final = Table(
     "fraud_verdicts",
-    KEPT,
+    STORE_METADATA,
     Column("position", Number, primary_key=True, autoincrement=False),
     Column("house", Number, primary_key=True, autoincrement=False),
     Column("is_fraud", Boolean, nullable=False),
@@ -60,7 +60,7 @@ Index("fraud_verdicts_said", VERDICTS.c.house, VERDICTS.c.said_ms)
 
 VERDICT_HISTORY: Final = Table(
     "fraud_verdict_history",
-    KEPT,
+    STORE_METADATA,
     Column("number", Number, primary_key=True, autoincrement=True),
     Column("position", Number, nullable=False),
     Column("house", Number, nullable=False),
@@ -78,7 +78,7 @@ Index(
 
 STRETCHES: Final = Table(
     "fraud_stretches",
-    KEPT,
+    STORE_METADATA,
     Column("after", Number, primary_key=True, autoincrement=False),
     Column("until", Number, nullable=False),
     Column("model", LargeBinary, nullable=False),
@@ -91,7 +91,7 @@ STRETCHES: Final = Table(
 """
 
 
-class Drifted(Struct, frozen=True):
+class DriftedFeature(Struct, frozen=True):
     """A feature whose distribution has drifted from the model's training data."""
 
     feature: str
@@ -115,7 +115,7 @@ class Health(Struct, frozen=True):
     odd_per_mille: int
     """Share of those payments that score 50% or more, per thousand. About 10 is normal."""
     is_score_drift: bool
-    drifted: tuple[Drifted, ...] = ()
+    drifted: tuple[DriftedFeature, ...] = ()
     """Features that have drifted, worst first. Empty if there is no drift."""
     shadow: str = ""
     """The shadow model that is awaiting approval."""
@@ -124,7 +124,7 @@ class Health(Struct, frozen=True):
 
 HEALTH: Final = Table(
     "fraud_health",
-    KEPT,
+    STORE_METADATA,
     Column("number", SmallInteger, primary_key=True, autoincrement=False),
     Column("told_ms", Number, nullable=False),
     Column("health", LargeBinary, nullable=False),
@@ -132,6 +132,6 @@ HEALTH: Final = Table(
 """The latest health report: one row with number 1, or none if the service has never run.
 
 `health` is a `Health` as JSON. `told_ms` is the report time by the service's clock. The service
-reports at least every `TOLD_S`.
+reports at least every `HEALTH_REPORT_INTERVAL_S`.
 """
-TOLD_S: Final = 10
+HEALTH_REPORT_INTERVAL_S: Final = 10

@@ -9,7 +9,12 @@ from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.store.encryption import holders, note_purpose, people_in, written
+from tallystick.services.books.store.encryption import (
+    decode_people,
+    encode_people,
+    holders,
+    note_purpose,
+)
 from tallystick.services.books.store.tables import NOTE_MAX, NOTES
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.authors import conceal_principal, is_concealed, reveal
@@ -49,13 +54,13 @@ def write(
             RejectReason.BAD_FIELD,
             f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters",
         )
-    owner, people = _house(viewer), holders(vault, [account])
+    owner, people = _note_owner(viewer), holders(vault, [account])
     author = conceal_principal(vault, viewer.name)
     row = {
         "owner": owner,
         "account": account,
         "id": id_,
-        "people": written(people),
+        "people": encode_people(people),
         "sealed": vault.seal(people, _SAID.encode((text, author)), note_purpose(account, id_)),
         "written_ms": now_ms,
     }
@@ -63,14 +68,14 @@ def write(
     return Note(text, viewer.name, now_ms)
 
 
-def beside(
+def notes_for(
     connection: Connection, vault: Vault, viewer: Viewer, account: bytes, id_: bytes | None
 ) -> list[Note]:
     """Return the notes of the viewer's institution on a payment or account, oldest first."""
     about = NOTES.c.id.is_(None) if id_ is None else NOTES.c.id == id_
     rows = connection.execute(
         select(NOTES)
-        .where(NOTES.c.account == account, about, _of(_house(viewer)))
+        .where(NOTES.c.account == account, about, _of(_note_owner(viewer)))
         .order_by(NOTES.c.number)
         .limit(SHOWN_MAX)
     )
@@ -90,7 +95,7 @@ def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]
     """
     rows = list(rows)
     contents = vault.open_many(
-        (people_in(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
+        (decode_people(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
     )
     return [
         (row, Note(*_READ.decode(said), row.written_ms))
@@ -108,13 +113,13 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     for row, note in opened(vault, connection.execute(in_order)):
         if not is_concealed(note.author):
             said = _SAID.encode((note.text, conceal_principal(vault, note.author)))
-            sealed = vault.seal(people_in(row.people), said, note_purpose(row.account, row.id))
+            sealed = vault.seal(decode_people(row.people), said, note_purpose(row.account, row.id))
             connection.execute(
                 update(NOTES).where(NOTES.c.number == row.number).values(sealed=sealed)
             )
 
 
-def _house(viewer: Viewer) -> int | None:
+def _note_owner(viewer: Viewer) -> int | None:
     """Return the owner of the viewer's notes: a bank id, or None for the supervisor.
 
     Raises `Refused(FORBIDDEN)` for a customer's token.

@@ -28,10 +28,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS, plain
 from tallystick.services.books.store.encryption import (
     REFERENCE,
+    decode_people,
+    encode_people,
     holders,
-    people_in,
     reference_purpose,
-    written,
 )
 from tallystick.services.books.store.tables import REFERENCES, TEXT_MAX
 from tallystick.services.personal_data.identifiers import folded
@@ -41,11 +41,11 @@ FOUND_MAX: Final = 200
 TOGETHER_MAX: Final = 1_000
 """Maximum number of references per call."""
 
-Named = tuple[bytes, bytes]
+PaymentKey = tuple[bytes, bytes]
 """Identifies a payment by its payer's account and its id."""
 
 
-def as_written(text: str) -> str:
+def normalize_reference(text: str) -> str:
     """Normalize a reference for storage: remove bidirectional controls, but keep spaces and
     joiners.
 
@@ -63,8 +63,8 @@ def as_written(text: str) -> str:
     return kept
 
 
-def note(
-    connection: Connection, vault: Vault, named: Sequence[tuple[Named, str]], now_ms: int
+def store_references(
+    connection: Connection, vault: Vault, named: Sequence[tuple[PaymentKey, str]], now_ms: int
 ) -> None:
     """Store a reference for each payment, replacing any earlier one.
 
@@ -74,14 +74,14 @@ def note(
         raise Refused(
             RejectReason.BAD_FIELD, f"too many references: the limit is {TOGETHER_MAX} per request"
         )
-    texts = {payment: as_written(text) for payment, text in named}
+    texts = {payment: normalize_reference(text) for payment, text in named}
     if texts:
         for some in batched(texts):
-            connection.execute(delete(REFERENCES).where(among(some)))
+            connection.execute(delete(REFERENCES).where(matches_payments(some)))
         connection.execute(insert(REFERENCES), sealed_rows(vault, texts, now_ms))
 
 
-def sealed_rows(vault: Vault, texts: Mapping[Named, str], now_ms: int) -> list[dict[str, Any]]:
+def sealed_rows(vault: Vault, texts: Mapping[PaymentKey, str], now_ms: int) -> list[dict[str, Any]]:
     """Encrypt references and return the rows to insert."""
     accounts = list({account for account, _ in texts})
     person = dict(zip(accounts, holders(vault, accounts), strict=True))
@@ -93,7 +93,7 @@ def sealed_rows(vault: Vault, texts: Mapping[Named, str], now_ms: int) -> list[d
         {
             "account": account,
             "id": id_,
-            "people": written([person[account]]),
+            "people": encode_people([person[account]]),
             "sealed": closed,
             "token": vault.tokens(folded(text), REFERENCE)[0],
             "noted_ms": now_ms,
@@ -102,19 +102,22 @@ def sealed_rows(vault: Vault, texts: Mapping[Named, str], now_ms: int) -> list[d
     ]
 
 
-def of(connection: Connection, vault: Vault, payments: Iterable[Named]) -> dict[Named, str]:
+def of(
+    connection: Connection, vault: Vault, payments: Iterable[PaymentKey]
+) -> dict[PaymentKey, str]:
     """Return the references of those payments that have one."""
     return read(
-        vault, (row for some in batched(payments) for row in connection.execute(*_question(some)))
+        vault,
+        (row for some in batched(payments) for row in connection.execute(*_lookup_statement(some))),
     )
 
 
-def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[Named, str]:
+def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[PaymentKey, str]:
     """Decrypt reference rows, skipping those of people who have been erased."""
     found = [(row.account, row.id, row.people, row.sealed) for row in rows]
     opened = vault.open_many(
         [
-            (people_in(people), sealed, reference_purpose(account, id_))
+            (decode_people(people), sealed, reference_purpose(account, id_))
             for account, id_, people, sealed in found
         ]
     )
@@ -125,7 +128,7 @@ def read(vault: Vault, rows: Iterable[Row[Any]]) -> dict[Named, str]:
     }
 
 
-def _question(payments: Sequence[Named]) -> tuple[Select[Any], dict[str, bytes]]:
+def _lookup_statement(payments: Sequence[PaymentKey]) -> tuple[Select[Any], dict[str, bytes]]:
     """Return the statement and parameters that look up these payments' references.
 
     Building the statement is slower than running it, so one is cached per power-of-two size and
@@ -149,7 +152,7 @@ def _statement(size: int) -> Select[Any]:
     return select(rows.account, rows.id, rows.people, rows.sealed).where(or_(*named))
 
 
-def named(connection: Connection, vault: Vault, text: str) -> list[Named]:
+def named(connection: Connection, vault: Vault, text: str) -> list[PaymentKey]:
     """Return up to `FOUND_MAX` payments whose reference matches this text."""
     found = connection.execute(_NAMED, {"tokens": vault.tokens(folded(text), REFERENCE)})
     return [(row.account, row.id) for row in found]
@@ -169,18 +172,20 @@ def are_plain(connection: Connection) -> bool:
     return any(column["name"] == "text" for column in columns)
 
 
-def plain_of(connection: Connection, payments: Iterable[Named]) -> dict[Named, str]:
+def plain_of(connection: Connection, payments: Iterable[PaymentKey]) -> dict[PaymentKey, str]:
     """Return the references of these payments from a store that still holds them in plaintext."""
     text: ColumnElement[str] = literal_column("text")
     rows = REFERENCES.c
     return {
         (row.account, row.id): row.text
         for some in batched(payments)
-        for row in connection.execute(select(rows.account, rows.id, text).where(among(some)))
+        for row in connection.execute(
+            select(rows.account, rows.id, text).where(matches_payments(some))
+        )
     }
 
 
-def batched(payments: Iterable[Named]) -> Iterator[list[Named]]:
+def batched(payments: Iterable[PaymentKey]) -> Iterator[list[PaymentKey]]:
     """Split payments into batches that fit in one SQLite condition, whose depth is limited to
     1,000.
     """
@@ -189,7 +194,7 @@ def batched(payments: Iterable[Named]) -> Iterator[list[Named]]:
         yield some
 
 
-def among(payments: Iterable[Named]) -> ColumnElement[bool]:
+def matches_payments(payments: Iterable[PaymentKey]) -> ColumnElement[bool]:
     """Return a SQL condition that matches these payments by primary key.
 
     SQLite would scan the whole table for `(account, id) IN (…)`.

@@ -15,12 +15,12 @@ TEXT_MAX: Final = 140
 """Maximum length of a reference in characters, the same as in an ISO 20022 payment message."""
 NOTE_MAX: Final = 2_000
 
-KEPT: Final = STORE
+STORE_METADATA: Final = STORE
 """Shared with the personal data tables, so that the store has one set of migrations."""
 
 REFERENCES: Final = Table(
     "references",
-    KEPT,
+    STORE_METADATA,
     Column("account", LargeBinary, primary_key=True),
     Column("id", LargeBinary, primary_key=True),
     Column("people", LargeBinary, nullable=False),
@@ -35,7 +35,7 @@ Index("references_token", REFERENCES.c.token)
 
 NOTES: Final = Table(
     "notes",
-    KEPT,
+    STORE_METADATA,
     Column("number", Integer, primary_key=True),
     Column("owner", Number),
     Column("account", LargeBinary, nullable=False),
@@ -52,7 +52,7 @@ Index("notes_about", NOTES.c.account, NOTES.c.id)
 
 WEBHOOKS: Final = Table(
     "webhooks",
-    KEPT,
+    STORE_METADATA,
     Column("number", Integer, primary_key=True),
     Column("url", String(1_024), nullable=False),
     Column("people", LargeBinary, nullable=False),
@@ -74,7 +74,7 @@ account, or is NULL for all the creator's accounts. `position` is how far events
 
 DELIVERIES: Final = Table(
     "deliveries",
-    KEPT,
+    STORE_METADATA,
     Column("webhook", Integer, primary_key=True, autoincrement=False),
     Column("position", Number, primary_key=True, autoincrement=False),
     Column("side", SmallInteger, primary_key=True, autoincrement=False),

@@ -7,7 +7,7 @@ from sqlalchemy import Connection, insert, select, update
 from tallystick.services.books.tables import ALARMS
 
 
-class AlarmKind(StrEnum):
+class BooksAlertKind(StrEnum):
     """The kinds of alerts that the books service raises."""
 
     BALANCE = "balance"
@@ -22,11 +22,16 @@ class AlarmKind(StrEnum):
     """The store and the key database do not match."""
 
 
-def raise_alarm(
-    connection: Connection, kind: AlarmKind, about: str, height: int, sentence: str, now_ms: int
+def raise_alert(
+    connection: Connection,
+    kind: BooksAlertKind,
+    about: str,
+    height: int,
+    sentence: str,
+    now_ms: int,
 ) -> bool:
     """Record an alert unless it is already open. Return whether it is new."""
-    if about in alarms_about(connection, kind):
+    if about in open_alerts_of_kind(connection, kind):
         return False
     connection.execute(
         insert(ALARMS).values(
@@ -36,7 +41,7 @@ def raise_alarm(
     return True
 
 
-def end_alarm(connection: Connection, kind: AlarmKind, about: str, now_ms: int) -> bool:
+def resolve_alert(connection: Connection, kind: BooksAlertKind, about: str, now_ms: int) -> bool:
     """Resolve an open alert. Return whether there was one."""
     columns = ALARMS.c
     open_one = (columns.kind == kind.value, columns.about == about, columns.ended_ms.is_(None))
@@ -45,7 +50,7 @@ def end_alarm(connection: Connection, kind: AlarmKind, about: str, now_ms: int) 
     )
 
 
-def alarms_about(connection: Connection, kind: AlarmKind) -> dict[str, str]:
+def open_alerts_of_kind(connection: Connection, kind: BooksAlertKind) -> dict[str, str]:
     """Return the messages of the open alerts of one kind, keyed by subject."""
     columns = ALARMS.c
     rows = connection.execute(

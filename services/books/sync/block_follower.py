@@ -23,25 +23,37 @@ from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.block_store.block_ranges import (
     blocks_from,
-    keep_other_run,
-    keep_runs,
-    steps_to,
+    epoch_steps_to,
+    store_conflicting_range,
+    store_ranges,
 )
-from tallystick.services.books.certified_block import CheckedRun
+from tallystick.services.books.certified_block import VerifiedRange
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database import Database, write_once_up
-from tallystick.services.books.projection.block_writer import AnotherWriter, BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books, standing
+from tallystick.services.books.database import Database, write_when_reachable
+from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
+from tallystick.services.books.projection.table_generations import (
+    generation_state,
+    initialize_books,
+)
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.rebuild import renew
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about, end_alarm, raise_alarm
-from tallystick.services.books.sync.block_verifier import AnotherHistory, Checker
-from tallystick.services.books.sync.node_client import Lines, open_network
-from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeWatching
-from tallystick.services.books.sync.node_selection import Given, HistoryGone, Source
-from tallystick.services.books.sync.progress import note_progress
-from tallystick.services.books.sync.proof_collector import ProofKeeping
-from tallystick.services.books.sync.reconciliation import Comparing
+from tallystick.services.books.rebuild import rebuild_if_outdated
+from tallystick.services.books.sync.alerts import (
+    BooksAlertKind,
+    open_alerts_of_kind,
+    raise_alert,
+    resolve_alert,
+)
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
+from tallystick.services.books.sync.node_client import NodeConnections, open_network
+from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeMonitor
+from tallystick.services.books.sync.node_selection import (
+    BlockResponse,
+    HistoryUnavailable,
+    NodeSelector,
+)
+from tallystick.services.books.sync.progress import record_progress
+from tallystick.services.books.sync.proof_collector import ProofCollector
+from tallystick.services.books.sync.reconciliation import BalanceReconciler
 
 WAIT_MS: Final = 5_000
 """How long a node may wait for its next block before another is tried. An idle network makes one a
@@ -51,7 +63,7 @@ BEHIND_MS: Final = 5_000
 """A node whose latest block is older than this may be lagging behind other nodes."""
 RUNS_AHEAD: Final = 8
 """Maximum number of verified ranges queued for writing. Each is about 1 MB or 2,500 payments."""
-PAYMENTS_AT_ONCE: Final = 16_384
+BATCH_PAYMENTS: Final = 16_384
 """Payments after which a transaction is committed. Keeps SQLite readers' waits to about half a
 second.
 """
@@ -65,7 +77,7 @@ GATHER_S_MAX: Final = 0.25
 AGAIN_S: Final = 1.0
 """Initial retry delay after a failure. It doubles up to `AGAIN_S_MAX`."""
 AGAIN_S_MAX: Final = 30.0
-TELL_MS: Final = 10_000
+PROGRESS_LOG_INTERVAL_MS: Final = 10_000
 """Interval between progress log messages during a rebuild."""
 
 _NEXT: Final = "the next block"
@@ -74,15 +86,15 @@ _NEXT: Final = "the next block"
 log = structlog.get_logger("tallystick.books")
 
 
-class TwoBlocks(OperationalError):
+class ForkDetected(OperationalError):
     """The validators have certified two different blocks at the same height."""
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class FetchedRange:
     """A verified block range, with the name and height of the node that provided it."""
 
-    run: CheckedRun
+    run: VerifiedRange
     by: str
     node_height: int
 
@@ -93,15 +105,17 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
     Raises `OperationalError` if the database belongs to another network or a file cannot be used.
     """
     network = open_network(config)
-    lines, statuses = Lines(config, network), HttpStatuses(config, network)
+    lines, statuses = NodeConnections(config, network), HttpStatuses(config, network)
     try:
-        await _until_one_ends(stop.wait(), write_once_up(database, begin_books, network.genesis))
+        await _until_one_ends(
+            stop.wait(), write_when_reachable(database, initialize_books, network.genesis)
+        )
         if stop.is_set():
             return
-        follower = Follower(network.genesis, Source(lines.nodes), database)
-        comparing = Comparing(Books(database, network.genesis), lines)
-        proofs = ProofKeeping(database, lines)
-        watching = NodeWatching(database, statuses)
+        follower = BlockFollower(network.genesis, NodeSelector(lines.nodes), database)
+        comparing = BalanceReconciler(Books(database, network.genesis), lines)
+        proofs = ProofCollector(database, lines)
+        watching = NodeMonitor(database, statuses)
         await _until_one_ends(
             stop.wait(), follower.run(), comparing.run(), proofs.run(), watching.run()
         )
@@ -125,13 +139,13 @@ async def _until_one_ends(*works: Coroutine[object, object, object]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class Follower:
+class BlockFollower:
     """Fetches, verifies and indexes blocks. It is the only writer of ledger-derived data."""
 
     def __init__(
         self,
         genesis: Genesis,
-        source: Source,
+        source: NodeSelector,
         database: Database,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
@@ -152,10 +166,10 @@ class Follower:
             began_s = time.monotonic()
             try:
                 await self._follow()
-            except TwoBlocks as found:
+            except ForkDetected as found:
                 log.critical("indexing has stopped", why=str(found))
                 await asyncio.Event().wait()
-            except AnotherWriter as other:
+            except ConcurrentWriter as other:
                 log.warning("another process is writing to the books database", height=other.height)
             except (OperationalError, SQLAlchemyError, OSError) as error:
                 log.error("indexing failed and will be retried", why=str(error))
@@ -169,98 +183,107 @@ class Follower:
 
         After a failover, indexing resumes within a second of the database becoming available.
         """
-        await write_once_up(self._database, standing)
-        await renew(self._database, self._genesis, self._tell_renewal)
+        await write_when_reachable(self._database, generation_state)
+        await rebuild_if_outdated(self._database, self._genesis, self._log_rebuild_progress)
         while await self._database.write(self._write_kept):
             pass
         checker = await self._database.write(self._begin)
-        waiting: asyncio.Queue[Checked] = asyncio.Queue(RUNS_AHEAD)
+        waiting: asyncio.Queue[FetchedRange] = asyncio.Queue(RUNS_AHEAD)
         await _until_one_ends(self._read(checker, waiting), self._write(waiting))
 
-    def _tell_renewal(self, height: int, goal: int) -> None:
-        """Log the progress of rebuilding an older release's tables, at most once per `TELL_MS`."""
+    def _log_rebuild_progress(self, height: int, goal: int) -> None:
+        """Log the progress of rebuilding an older release's tables, at most once per `PROGRESS_LOG_INTERVAL_MS`."""
         now_ms = self._now_ms()
-        if now_ms - self._told_ms >= TELL_MS:
+        if now_ms - self._told_ms >= PROGRESS_LOG_INTERVAL_MS:
             self._told_ms = now_ms
             log.info("rebuilding tables for this release", height=height, goal=goal)
 
-    def _begin(self, connection: Connection) -> Checker:
-        """Return a verifier positioned at the last indexed block. Raises `TwoBlocks` if a fork was
+    def _begin(self, connection: Connection) -> BlockRangeVerifier:
+        """Return a verifier positioned at the last indexed block. Raises `ForkDetected` if a fork was
         detected.
         """
-        for sentence in alarms_about(connection, AlarmKind.TWO_BLOCKS).values():
-            raise TwoBlocks(sentence)
-        self._lacks_history = bool(alarms_about(connection, AlarmKind.HISTORY_GONE))
-        found = present(standing(connection), "the books database has no current table generation")
-        return Checker(
-            self._genesis, found.height, found.link, steps_to(connection, bounds.EPOCHS_PROVEN_MAX)
+        for sentence in open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS).values():
+            raise ForkDetected(sentence)
+        self._lacks_history = bool(open_alerts_of_kind(connection, BooksAlertKind.HISTORY_GONE))
+        found = present(
+            generation_state(connection), "the books database has no current table generation"
+        )
+        return BlockRangeVerifier(
+            self._genesis,
+            found.height,
+            found.link,
+            epoch_steps_to(connection, bounds.EPOCHS_PROVEN_MAX),
         )
 
     def _write_kept(self, connection: Connection) -> bool:
         """Index the next stored blocks that a rebuilt generation is missing. Return False if there
         are none.
         """
-        found = present(standing(connection), "the books database has no current table generation")
+        found = present(
+            generation_state(connection), "the books database has no current table generation"
+        )
         blocks = blocks_from(connection, found.height + 1)
         self._writer.write(connection, blocks)
         return bool(blocks)
 
-    async def _read(self, checker: Checker, waiting: asyncio.Queue[Checked]) -> None:
+    async def _read(
+        self, checker: BlockRangeVerifier, waiting: asyncio.Queue[FetchedRange]
+    ) -> None:
         """Fetch and verify block ranges, and queue the valid ones for writing."""
         while True:
             given = await self._ask(checker.height + 1)
             said = given.by.name, given.height
             if given.run is None:
-                await self._database.write(note_progress, *said, self._now_ms())
+                await self._database.write(record_progress, *said, self._now_ms())
                 continue
             try:
                 run = await asyncio.to_thread(checker.take, given.run)
-            except AnotherHistory as other:
+            except DivergentHistory as other:
                 await waiting.join()
                 await self._compare(checker, given)
-                self._source.lied(given.by, other.detail)
+                self._source.report_invalid(given.by, other.detail)
                 continue
             except Refused as lie:
-                self._source.lied(given.by, lie.detail)
+                self._source.report_invalid(given.by, lie.detail)
                 continue
             last = run.blocks[-1].header
             late_ms = self._now_ms() - last.time_ms
             if last.height == given.height and late_ms > BEHIND_MS:
                 self._source.behind(given.by, f"its last block is {late_ms} ms old")
-            await waiting.put(Checked(run, *said))
+            await waiting.put(FetchedRange(run, *said))
 
-    async def _ask(self, first: int) -> Given:
+    async def _ask(self, first: int) -> BlockResponse:
         """Fetch blocks from height `first`. Raise an alert if no node has them any longer."""
         try:
             return await self._source.ask(first, WAIT_MS)
-        except HistoryGone as gone:
-            about = AlarmKind.HISTORY_GONE, _NEXT, first, str(gone), self._now_ms()
-            await self._database.write(raise_alarm, *about)
+        except HistoryUnavailable as gone:
+            about = BooksAlertKind.HISTORY_GONE, _NEXT, first, str(gone), self._now_ms()
+            await self._database.write(raise_alert, *about)
             raise
 
-    async def _write(self, waiting: asyncio.Queue[Checked]) -> None:
+    async def _write(self, waiting: asyncio.Queue[FetchedRange]) -> None:
         """Write the queued block ranges in batches."""
         gather_s = 0.0
         while True:
-            found = await gathered(waiting, gather_s)
+            found = await collect_batch(waiting, gather_s)
             began_s = time.monotonic()
             await self._database.write(self._keep, found, sum(each.run.payments for each in found))
             gather_s = min(GATHER_S_MAX, GATHER * (time.monotonic() - began_s))
             for _ in found:
                 waiting.task_done()
 
-    def _keep(self, connection: Connection, found: Sequence[Checked], payments: int) -> None:
+    def _keep(self, connection: Connection, found: Sequence[FetchedRange], payments: int) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
         runs, now_ms = [each.run for each in found], self._now_ms()
         self._writer.write(connection, [block for run in runs for block in run.blocks])
-        keep_runs(connection, runs)
-        note_progress(connection, found[-1].by, found[-1].node_height, now_ms, payments)
+        store_ranges(connection, runs)
+        record_progress(connection, found[-1].by, found[-1].node_height, now_ms, payments)
         if self._lacks_history:
-            end_alarm(connection, AlarmKind.HISTORY_GONE, _NEXT, now_ms)
+            resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _NEXT, now_ms)
             self._lacks_history = False
 
-    async def _compare(self, checker: Checker, given: Given) -> None:
-        """Raise `TwoBlocks` if the node proves that a different block was certified at the last
+    async def _compare(self, checker: BlockRangeVerifier, given: BlockResponse) -> None:
+        """Raise `ForkDetected` if the node proves that a different block was certified at the last
         indexed height.
 
         Both blocks are stored as evidence.
@@ -276,22 +299,26 @@ class Follower:
         )
 
         def keep(connection: Connection) -> None:
-            keep_other_run(connection, BLOCK_RUN.decode(data))
+            store_conflicting_range(connection, BLOCK_RUN.decode(data))
             about = str(height)
-            raise_alarm(connection, AlarmKind.TWO_BLOCKS, about, height, sentence, self._now_ms())
+            raise_alert(
+                connection, BooksAlertKind.TWO_BLOCKS, about, height, sentence, self._now_ms()
+            )
 
         await self._database.keep(keep)
-        raise TwoBlocks(sentence)
+        raise ForkDetected(sentence)
 
 
-async def gathered(waiting: asyncio.Queue[Checked], gather_s: float) -> list[Checked]:
+async def collect_batch(
+    waiting: asyncio.Queue[FetchedRange], gather_s: float
+) -> list[FetchedRange]:
     """Collect the block ranges for one transaction, waiting up to `gather_s` for more.
 
-    Returns at least one range, and stops early at `PAYMENTS_AT_ONCE` payments.
+    Returns at least one range, and stops early at `BATCH_PAYMENTS` payments.
     """
-    found = list[Checked]()
+    found = list[FetchedRange]()
     with suppress(TimeoutError):
         async with asyncio.timeout(gather_s):
-            while sum(each.run.payments for each in found) < PAYMENTS_AT_ONCE:
+            while sum(each.run.payments for each in found) < BATCH_PAYMENTS:
                 found.append(await waiting.get())
     return found or [await waiting.get()]

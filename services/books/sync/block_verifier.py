@@ -21,10 +21,10 @@ from tallystick.network.wire.ids import Link
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.services.books.certified_block import CheckedRun, blocks_of
+from tallystick.services.books.certified_block import VerifiedRange, blocks_of
 
 
-class AnotherNetwork(Refused):
+class WrongNetwork(Refused):
     """A node returned blocks from a different network."""
 
     def __init__(self, chain: int, ours: int) -> None:
@@ -35,7 +35,7 @@ class AnotherNetwork(Refused):
         )
 
 
-class AnotherHistory(Refused):
+class DivergentHistory(Refused):
     """A block does not extend the last indexed block: the node is faulty, or the ledger has
     forked.
     """
@@ -47,7 +47,7 @@ class AnotherHistory(Refused):
         )
 
 
-class Checker:
+class BlockRangeVerifier:
     """Verifies consecutive block ranges, tracking the last verified block and the validator set."""
 
     def __init__(
@@ -70,7 +70,7 @@ class Checker:
         for step in steps:
             self._epochs.follow(step)
 
-    def take(self, data: bytes) -> CheckedRun:
+    def take(self, data: bytes) -> VerifiedRange:
         """Verify an encoded block range that follows the last verified block, and advance to its
         end.
 
@@ -87,7 +87,7 @@ class Checker:
             self._epochs.follow(step)
             self.epoch += 1
         self.height, self.link = run.blocks[-1].header.height, links[-1]
-        return CheckedRun(data, blocks_of(run, links), step)
+        return VerifiedRange(data, blocks_of(run, links), step)
 
     def contradicts(self, data: bytes) -> bool:
         """Return whether a range proves that a different block was certified at the last verified
@@ -96,7 +96,7 @@ class Checker:
         try:
             run = BLOCK_RUN.decode(data)
             header = run.blocks[0].header
-            links = self._standing_on(header.parent_link, self.height, run)
+            links = self._verify_chain(header.parent_link, self.height, run)
             self._check_certificate(run, links[-1])
         except Refused:
             return False
@@ -109,15 +109,15 @@ class Checker:
         first = run.blocks[0].header
         self._check_network(first)
         if first.height == self.height + 1 and first.parent_link != self.link:
-            raise AnotherHistory(first.height)
-        links = self._standing_on(self.link, self.height + 1, run)
+            raise DivergentHistory(first.height)
+        links = self._verify_chain(self.link, self.height + 1, run)
         if first.epoch != self.epoch:
-            raise _false(
+            raise _invalid(
                 f"block {first.height} is from epoch {first.epoch}, expected epoch {self.epoch}"
             )
         return links
 
-    def _standing_on(self, link: bytes, first: int, run: BlockRun) -> list[Link]:
+    def _verify_chain(self, link: bytes, first: int, run: BlockRun) -> list[Link]:
         """Check that the blocks form one epoch's chain from height `first` on parent `link`. Return
         the hashes.
         """
@@ -127,21 +127,23 @@ class Checker:
             header = block.header
             self._check_network(header)
             if header.height != height:
-                raise _false(f"expected block {height}, got block {header.height}")
+                raise _invalid(f"expected block {height}, got block {header.height}")
             if header.parent_link != link:
-                raise _false(f"block {height} does not extend the previous block")
+                raise _invalid(f"block {height} does not extend the previous block")
             if header.epoch != epoch:
-                raise _false(f"block {height} is from a different epoch than the rest of the range")
+                raise _invalid(
+                    f"block {height} is from a different epoch than the rest of the range"
+                )
             link = link_of(header, block.result)
             links.append(link)
         return links
 
     def _check_network(self, header: Header) -> None:
         if header.chain != self._chain:
-            raise AnotherNetwork(header.chain, self._chain)
+            raise WrongNetwork(header.chain, self._chain)
         if (header.version, header.lane) != (VERSION, self._lane):
             said = f"version {header.version} and lane {header.lane}"
-            raise _false(f"block {header.height} has unsupported {said}")
+            raise _invalid(f"block {header.height} has unsupported {said}")
 
     def _check_certificate(self, run: BlockRun, link: Link) -> None:
         """Check that a quorum of the epoch's validators voted to commit the last block of the
@@ -151,16 +153,16 @@ class Checker:
         named = (certificate.epoch, certificate.height, certificate.link, certificate.parent_link)
         wanted = (header.epoch, header.height, link, header.parent_link)
         if named != wanted or not certificate.commits:
-            raise _false(f"the quorum certificate does not commit block {header.height}")
+            raise _invalid(f"the quorum certificate does not commit block {header.height}")
         self._epochs.check(certificate)
 
     def _step(self, run: BlockRun) -> EpochStep | None:
         """Return the validator set change if the range ends its epoch, and otherwise None."""
         *others, last = run.blocks
         if any(block.result.next_epoch != NO_CHANGE for block in others):
-            raise _false("the block range continues past the end of an epoch")
+            raise _invalid("the block range continues past the end of an epoch")
         if (run.opens is None) != (last.result.next_epoch == NO_CHANGE):
-            raise _false(
+            raise _invalid(
                 f"block {last.header.height}: the next validator set is missing or unexpected"
             )
         if run.opens is None:
@@ -174,16 +176,16 @@ def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
     """
     if len(links) == 1:
         if run.peaks:
-            raise _false("a single-block range must not include history peaks")
+            raise _invalid("a single-block range must not include history peaks")
         return
     first, last = run.blocks[0].header, run.blocks[-1].header
     if len(run.peaks) != 32 * first.height.bit_count():
-        raise _false(f"the history peaks before block {first.height} have the wrong length")
+        raise _invalid(f"the history peaks before block {first.height} have the wrong length")
     history = Peaks(first.height, run.peaks)
     below = history.root()
     history.extend([leaf_hash(link) for link in links[:-1]])
     if (below, history.root()) != (first.history_root, last.history_root):
-        raise _false(f"the history before block {first.height} does not match the history roots")
+        raise _invalid(f"the history before block {first.height} does not match the history roots")
 
 
 def _check_contents(block: RunBlock) -> None:
@@ -192,16 +194,18 @@ def _check_contents(block: RunBlock) -> None:
     """
     height = block.header.height
     if root_of(leaf_hashes(block.bodies)) != block.header.tx_root:
-        raise _false(f"the transactions of block {height} do not match its transaction root")
+        raise _invalid(f"the transactions of block {height} do not match its transaction root")
     if root_of(leaf_hashes(block.outcomes)) != block.result.receipts_root:
-        raise _false(f"the outcomes of block {height} do not match its receipts root")
+        raise _invalid(f"the outcomes of block {height} do not match its receipts root")
     # Outcomes beyond the block's own transactions belong to earlier payments that ended in this
     # block, so they must have a different cause.
     later = [OUTCOME.decode_own(leaf).cause for leaf in block.outcomes[len(block.bodies) :]]
     if len(block.bodies) > len(block.outcomes) or Cause.TRANSACTION in later:
-        raise _false(f"block {height} does not have exactly one outcome per transaction")
+        raise _invalid(f"block {height} does not have exactly one outcome per transaction")
     if block.findings and _committed(block) != commitments_to(block.findings):
-        raise _false(f"the findings of block {height} do not match the commitments in its outcomes")
+        raise _invalid(
+            f"the findings of block {height} do not match the commitments in its outcomes"
+        )
 
 
 def _committed(block: RunBlock) -> list[bytes]:
@@ -215,5 +219,5 @@ def _committed(block: RunBlock) -> list[bytes]:
 """The commitment to empty findings, for a transaction on which no rule ran."""
 
 
-def _false(what: str) -> Refused:
+def _invalid(what: str) -> Refused:
     return Refused(RejectReason.BAD_PROOF, what)

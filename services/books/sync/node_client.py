@@ -42,7 +42,7 @@ class NoAnswer(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Proven:
+class ProvenBalances:
     """An account's balances at one height, as proven by the certified state."""
 
     height: int
@@ -78,14 +78,14 @@ class HttpNode:
     """A `Node` that is reached over HTTPS."""
 
     name: str
-    _lines: "Lines"
+    _lines: "NodeConnections"
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
         """Fetch blocks from this node. See `Node.blocks`."""
         return await self._lines.blocks(self.name, first, wait_ms)
 
 
-class Lines:
+class NodeConnections:
     """Connections to all configured nodes. Reloads the access token if its file has been
     renewed.
     """
@@ -96,7 +96,7 @@ class Lines:
         """
         self._path = config.token
         self._genesis = network.genesis
-        self._entries = chosen(network, config.follow)
+        self._entries = select_nodes(network, config.follow)
         self._token = read_token(config.token)
         self._endpoints = self._opened()
         self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in self._entries]
@@ -109,13 +109,13 @@ class Lines:
     async def close(self) -> None:
         await self._endpoints.close()
 
-    async def account(self, account: bytes) -> Proven:
+    async def account(self, account: bytes) -> ProvenBalances:
         """Return an account's proven balances from any node. Raises `NoAnswer` if none responds."""
         try:
             found = await self._reader.balance(AccountId(account))
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
-        return Proven(found.height, found.minor)
+        return ProvenBalances(found.height, found.minor)
 
     async def record(self, account: bytes) -> ProvenRecord:
         """Return a proof of an account at a node's latest block. Raises `NoAnswer` if no node
@@ -167,7 +167,7 @@ def open_network(config: BooksConfig) -> NetworkFile:
         raise OperationalError(error.sentence) from None
 
 
-def chosen(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEntry, ...]:
+def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEntry, ...]:
     """Return the named nodes in the given order, or all nodes (observers last) if `names` is
     empty.
     """

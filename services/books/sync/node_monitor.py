@@ -14,8 +14,8 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database import Database
-from tallystick.services.books.node_status import NodeState, note_states
-from tallystick.services.books.sync.node_client import chosen, read_token
+from tallystick.services.books.node_status import NodeState, store_node_states
+from tallystick.services.books.sync.node_client import read_token, select_nodes
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.reads.node_reader import NodeStatus, Reader
 from tallystick.wallet.transport.app_token import AppToken
@@ -30,7 +30,7 @@ _PATIENCE: Final = Timeouts(connect_s=2.0, answer_s=3.0)
 log = structlog.get_logger("tallystick.books")
 
 
-class Statuses(Protocol):
+class NodeStatusSource(Protocol):
     """A source of status reports from all nodes."""
 
     @property
@@ -48,7 +48,7 @@ class HttpStatuses:
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
         self._path, self._network = config.token, network
-        self.numbers = {entry.name: entry.node for entry in chosen(network, ())}
+        self.numbers = {entry.name: entry.node for entry in select_nodes(network, ())}
         self._token: str | AppToken = ""
         self._endpoints: Endpoints | None = None
 
@@ -59,7 +59,7 @@ class HttpStatuses:
         token = read_token(self._path)
         if self._endpoints is None or token != self._token:
             await self.close()
-            entries = chosen(self._network, ())
+            entries = select_nodes(self._network, ())
             self._token, self._endpoints = token, Endpoints(entries, Credentials(token=token), _PATIENCE)  # fmt: skip
         genesis = self._network.genesis
         return await Reader(self._endpoints, Checker(genesis), Terms.of(genesis)).status()
@@ -69,13 +69,13 @@ class HttpStatuses:
             await self._endpoints.close()
 
 
-class NodeWatching:
+class NodeMonitor:
     """Polls the nodes and stores their statuses."""
 
     def __init__(
         self,
         database: Database,
-        statuses: Statuses,
+        statuses: NodeStatusSource,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
@@ -96,7 +96,7 @@ class NodeWatching:
         found = await self._statuses.ask()
         numbers, now_ms = self._statuses.numbers, self._now_ms()
         states = [_state(each, numbers.get(each.name), now_ms) for each in found]
-        await self._database.write(note_states, states)
+        await self._database.write(store_node_states, states)
 
 
 def _state(said: NodeStatus, number: int | None, now_ms: int) -> NodeState:

@@ -23,7 +23,7 @@ from tallystick.services.books.sync.node_client import NoAnswer, Node
 REST_S: Final = 0.5
 """Backoff after a node's first failure. It doubles with each consecutive failure."""
 REST_S_MAX: Final = 30.0
-LIAR_REST_S: Final = 600.0
+INVALID_BLOCKS_BACKOFF_S: Final = 600.0
 """Backoff after a node returns invalid blocks. Such a node needs an operator's attention."""
 BEHIND_S: Final = 30.0
 """How long a lagging node is ranked below the other nodes."""
@@ -34,7 +34,7 @@ network makes one a second, and clients wait only five seconds for the books ser
 log = structlog.get_logger("tallystick.books")
 
 
-class HistoryGone(OperationalError):
+class HistoryUnavailable(OperationalError):
     """No node still has the next block with its transactions."""
 
 
@@ -56,7 +56,7 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class BlockResponse:
     """A node's response to a request for blocks."""
 
     by: Candidate
@@ -66,7 +66,7 @@ class Given:
     """An encoded, unverified `BlockRun`, or None if the requested block does not exist yet."""
 
 
-class Source:
+class NodeSelector:
     """Fetches blocks from the best available node, with backoff and hedged requests."""
 
     def __init__(
@@ -82,8 +82,8 @@ class Source:
         self._tip: int | None = None
         """The height in the last response; None if the last request failed."""
 
-    async def ask(self, first: int, wait_ms: int) -> Given:
-        """Request blocks from height `first` until a node responds. Raises `HistoryGone` if no node
+    async def ask(self, first: int, wait_ms: int) -> BlockResponse:
+        """Request blocks from height `first` until a node responds. Raises `HistoryUnavailable` if no node
         has them.
         """
         while True:
@@ -97,14 +97,14 @@ class Source:
 
     async def _hedged(
         self, chosen: Candidate, first: int, wait_ms: int, hedge_s: float | None
-    ) -> Given | None:
+    ) -> BlockResponse | None:
         """Query `chosen`, and a further node after each `hedge_s` without a response.
 
         Returns the first response with blocks, else one without blocks, else None.
         """
         running = {asyncio.create_task(self._asked(chosen, first, wait_ms)): chosen}
         unasked = [each for each in self._all if each is not chosen]
-        empty: Given | None = None
+        empty: BlockResponse | None = None
         try:
             while running:
                 done, _ = await asyncio.wait(
@@ -131,15 +131,15 @@ class Source:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
 
-    async def again(self, given: Given, first: int) -> bytes | None:
+    async def again(self, given: BlockResponse, first: int) -> bytes | None:
         """Request blocks from height `first` from the node that sent `given`."""
         found = await self._asked(given.by, first, 0)
         return None if found is None else found.run
 
-    def lied(self, node: Candidate, why: str) -> None:
-        """Log that a node returned invalid blocks, and skip it for `LIAR_REST_S`."""
+    def report_invalid(self, node: Candidate, why: str) -> None:
+        """Log that a node returned invalid blocks, and skip it for `INVALID_BLOCKS_BACKOFF_S`."""
         log.error("a node returned invalid blocks", node=node.name, why=why)
-        self._rest(node, LIAR_REST_S)
+        self._rest(node, INVALID_BLOCKS_BACKOFF_S)
 
     def behind(self, node: Candidate, why: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""
@@ -154,7 +154,7 @@ class Source:
         while True:
             whole = [each for each in self._all if each.whole_from <= first]
             if not whole:
-                raise HistoryGone(self._gone(first))
+                raise HistoryUnavailable(self._gone(first))
             if (best := self._best(whole, first)) is not None:
                 return best
             await asyncio.sleep(min(each.rests_until_s for each in whole) - self._clock_s())
@@ -165,7 +165,7 @@ class Source:
         ready = [each for each in nodes if each.whole_from <= first and each.rests_until_s <= now_s]
         return min(ready, key=lambda each: max(0.0, each.behind_until_s - now_s), default=None)
 
-    async def _asked(self, chosen: Candidate, first: int, wait_ms: int) -> Given | None:
+    async def _asked(self, chosen: Candidate, first: int, wait_ms: int) -> BlockResponse | None:
         try:
             found: GivenRun = await chosen.node.blocks(first, wait_ms)
         except NoAnswer as silence:
@@ -179,7 +179,7 @@ class Source:
             return None
         chosen.failures = 0
         run = bytes(found.run)
-        return Given(chosen, found.height, None if run == b"\xc0" else run)
+        return BlockResponse(chosen, found.height, None if run == b"\xc0" else run)
 
     def _rest(self, node: Candidate, seconds: float) -> None:
         node.rests_until_s = self._clock_s() + seconds

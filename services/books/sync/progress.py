@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from sqlalchemy import Column, Connection, Integer, String, Table, insert, inspect, select, update
 
-from tallystick.services.books.tables import LASTING, Number
+from tallystick.services.books.tables import PERMANENT_METADATA, Number
 
 _FOLLOWING = Table(
     "following",
-    LASTING,
+    PERMANENT_METADATA,
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("node", String(64), nullable=False),
     Column("node_height", Number, nullable=False),
@@ -22,7 +22,7 @@ _FOLLOWING = Table(
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class FollowerProgress:
     """The follower's progress as of its last write or empty poll.
 
     The lag in time is the age of the last indexed block. The lag in blocks is `node_height` minus
@@ -41,17 +41,17 @@ class Progress:
     """Height of the latest successful balance reconciliation, or None if there has been none."""
 
 
-def progress(connection: Connection) -> Progress | None:
+def progress(connection: Connection) -> FollowerProgress | None:
     """Return the follower's progress, or None if it has never run."""
     if not inspect(connection).has_table(_FOLLOWING.name):
         return None
     columns = _FOLLOWING.c
     wanted = columns.node, columns.node_height, columns.answered_ms, columns.payments
     found = connection.execute(select(*wanted, columns.agreed_height)).one_or_none()
-    return None if found is None else Progress(*found)
+    return None if found is None else FollowerProgress(*found)
 
 
-def note_progress(
+def record_progress(
     connection: Connection, node: str, node_height: int, now_ms: int, payments: int = 0
 ) -> None:
     """Record the follower's progress. `payments` is the number indexed since the last call."""
@@ -64,6 +64,6 @@ def note_progress(
         connection.execute(insert(_FOLLOWING).values(**said, number=1, payments=payments))
 
 
-def note_agreed(connection: Connection, height: int) -> None:
+def record_reconciled_height(connection: Connection, height: int) -> None:
     """Record that an indexed balance matched an account proof at this height."""
     connection.execute(update(_FOLLOWING).values(agreed_height=height))

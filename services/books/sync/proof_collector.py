@@ -13,17 +13,17 @@ import structlog
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.account_proofs import due, keep_proof
+from tallystick.services.books.account_proofs import accounts_due_for_proof, store_proof
 from tallystick.services.books.database import Database
 from tallystick.services.books.sync.node_client import NoAnswer
 
-LOOK_S: Final = 60.0
+POLL_INTERVAL_S: Final = 60.0
 """Interval between checks for due proofs. A proof may therefore be up to a minute late."""
 
 log = structlog.get_logger("tallystick.books")
 
 
-class Records(Protocol):
+class AccountProofSource(Protocol):
     """A source of verified account proofs."""
 
     async def record(self, account: bytes) -> ProvenRecord:
@@ -31,13 +31,13 @@ class Records(Protocol):
         ...
 
 
-class ProofKeeping:
+class ProofCollector:
     """Periodically fetches and stores the account proofs that are due."""
 
     def __init__(
         self,
         database: Database,
-        records: Records,
+        records: AccountProofSource,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
@@ -51,11 +51,11 @@ class ProofKeeping:
                 await self.keep_due()
             except OperationalError as error:
                 log.warning("could not store account proofs", why=str(error))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def keep_due(self) -> None:
         """Fetch and store the proofs that are currently due."""
-        for account in await self._database.read(due, self._now_ms()):
+        for account in await self._database.read(accounts_due_for_proof, self._now_ms()):
             try:
                 record = await self._records.record(account)
             except NoAnswer as silence:
@@ -63,4 +63,4 @@ class ProofKeeping:
                     "could not fetch an account proof", account=account.hex(), why=str(silence)
                 )
                 continue
-            await self._database.keep(keep_proof, record)
+            await self._database.keep(store_proof, record)

@@ -17,10 +17,15 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.queries.account_history import balances
-from tallystick.services.books.read_snapshot import Books, Look
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about, end_alarm, raise_alarm
-from tallystick.services.books.sync.node_client import NoAnswer, Proven
-from tallystick.services.books.sync.progress import note_agreed
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sync.alerts import (
+    BooksAlertKind,
+    open_alerts_of_kind,
+    raise_alert,
+    resolve_alert,
+)
+from tallystick.services.books.sync.node_client import NoAnswer, ProvenBalances
+from tallystick.services.books.sync.progress import record_reconciled_height
 from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_AT_ONCE: Final = 8
@@ -35,21 +40,21 @@ _EVERYTHING: Final = Viewer("the books", everything=True)
 log = structlog.get_logger("tallystick.books")
 
 
-class Proofs(Protocol):
+class BalanceProofSource(Protocol):
     """A source of verified account balances."""
 
-    async def account(self, account: bytes) -> Proven:
+    async def account(self, account: bytes) -> ProvenBalances:
         """Return an account's verified balances. Raises `NoAnswer` if no node provides them."""
         ...
 
 
-class Comparing:
+class BalanceReconciler:
     """Cycles through all accounts and compares their indexed balances with the certified state."""
 
     def __init__(
         self,
         books: Books,
-        proofs: Proofs,
+        proofs: BalanceProofSource,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._books = books
@@ -73,11 +78,13 @@ class Comparing:
         """Reconcile the next batch of accounts."""
         agreed = [await self._compare(account) for account in await self._books.ask(self._next)]
         if any(agreed):
-            await self._books.database.write(note_agreed, max(agreed))
+            await self._books.database.write(record_reconciled_height, max(agreed))
 
-    def _next(self, look: Look) -> list[bytes]:
+    def _next(self, look: ReadSnapshot) -> list[bytes]:
         """Choose the accounts for the next round."""
-        chosen = dict.fromkeys(map(bytes.fromhex, alarms_about(look.connection, AlarmKind.BALANCE)))
+        chosen = dict.fromkeys(
+            map(bytes.fromhex, open_alerts_of_kind(look.connection, BooksAlertKind.BALANCE))
+        )
         chosen |= dict.fromkeys(self._just_paid(look))
         chosen = dict.fromkeys(
             list(chosen)[: ACCOUNTS_AT_ONCE - 2]
@@ -92,7 +99,7 @@ class Comparing:
         self._passed = in_order[-1].number if in_order else 0
         return list(chosen | dict.fromkeys(row.account for row in in_order))
 
-    def _just_paid(self, look: Look) -> list[bytes]:
+    def _just_paid(self, look: ReadSnapshot) -> list[bytes]:
         """Return the accounts of the newest payments since the previous round."""
         payments, accounts = look.tables.payments.c, look.tables.accounts.c
         newest = look.connection.execute(
@@ -119,8 +126,8 @@ class Comparing:
         theirs = {code: amount for code, amount in proven.minor.items() if amount}
         about, now_ms, database = account.hex(), self._now_ms(), self._books.database
         if ours == theirs:
-            if about in await database.read(alarms_about, AlarmKind.BALANCE):
-                await database.write(end_alarm, AlarmKind.BALANCE, about, now_ms)
+            if about in await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE):
+                await database.write(resolve_alert, BooksAlertKind.BALANCE, about, now_ms)
                 log.info("account balance matches the certified state again", account=about)
             return proven.height
         code = min(code for code in ours | theirs if ours.get(code) != theirs.get(code))
@@ -130,7 +137,7 @@ class Comparing:
             "database. Run `tallystick books rebuild` to rebuild the tables from the stored "
             "blocks"
         )
-        alarm = AlarmKind.BALANCE, about, proven.height, sentence, now_ms
-        if await database.write(raise_alarm, *alarm):
+        alarm = BooksAlertKind.BALANCE, about, proven.height, sentence, now_ms
+        if await database.write(raise_alert, *alarm):
             log.error("a balance differs from the certified state", account=about, why=sentence)
         return 0

@@ -13,14 +13,14 @@ from tallystick.network.wire.date_periods import days_of
 from tallystick.services.books import queries
 from tallystick.services.books.api.statement_export import send_statement
 from tallystick.services.books.queries import Period, period_of
-from tallystick.services.books.queries.name_lookup import own_account, parties
+from tallystick.services.books.queries.name_lookup import parties, require_readable_account
 from tallystick.services.books.queries.turnover import Turnover, turnover
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line, Page, Party, Totals
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Zone
-from tallystick.services.books.web.list_filters import Filters, filters_of
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.list_filters import Filters, parse_list_filters
+from tallystick.services.books.web.request_context import PageRequest
 
 ROWS: Final = 100
 
@@ -51,12 +51,12 @@ class Statement:
         return self.page.as_of.time_ms >= self.period.end_ms
 
 
-async def history(visit: Visit) -> web.StreamResponse:
+async def history(visit: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
     account = parse_account(visit.request.match_info["account"])
     genesis = visit.pages.books.genesis
     assets = await visit.ask(queries.asset_codes)
-    filters = filters_of(visit.request.query, genesis, visit.pages.zone, assets)
+    filters = parse_list_filters(visit.request.query, genesis, visit.pages.zone, assets)
     page = await visit.ask(queries.history, account, filters.wanted)
     path = f"/accounts/{account.hex()}"
     return visit.page(
@@ -70,19 +70,19 @@ async def history(visit: Visit) -> web.StreamResponse:
     )
 
 
-async def statement_file(visit: Visit) -> web.StreamResponse:
+async def statement_file(visit: PageRequest) -> web.StreamResponse:
     """Send the full statement as a download, using the same export as the API."""
     return await send_statement(visit.request, visit.viewer, for_people=True)
 
 
-async def statement(visit: Visit) -> web.StreamResponse:
+async def statement(visit: PageRequest) -> web.StreamResponse:
     """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
     account = parse_account(visit.request.match_info["account"])
     zone = visit.pages.zone
     today = zone.day_of(visit.now_ms).date
     text = visit.field("period") or (today - timedelta(days=1)).isoformat()
     assets = await visit.ask(queries.asset_codes)
-    filters = filters_of(visit.request.query, visit.pages.books.genesis, zone, assets)
+    filters = parse_list_filters(visit.request.query, visit.pages.books.genesis, zone, assets)
     found = await visit.ask(statement_of, account, text, zone, filters)
     begin, end = days_of(text)
     return visit.page(
@@ -94,8 +94,8 @@ async def statement(visit: Visit) -> web.StreamResponse:
         text=text,
         begin=begin,
         end=end - timedelta(days=1),
-        earlier=neighbour(text, -1),
-        later=neighbour(text, 1) if end <= today else None,
+        earlier=adjacent_period(text, -1),
+        later=adjacent_period(text, 1) if end <= today else None,
         months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
         today=today,
         filters=filters,
@@ -103,7 +103,7 @@ async def statement(visit: Visit) -> web.StreamResponse:
 
 
 def statement_of(
-    look: Look, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
+    look: ReadSnapshot, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
 ) -> Statement:
     """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
     period = period_of(look, text, zone.info)
@@ -117,20 +117,20 @@ def statement_of(
     )
     heights = period.first_height, period.last_height
     totals = queries.statement(look, viewer, account, *heights)
-    number = own_account(look, viewer, account)
+    number = require_readable_account(look, viewer, account)
     holder = parties(look, [number])[number]
     turnovers = {each.asset.code: turnover(look, number, each, *heights) for each in totals}
     page = queries.history(look, viewer, account, wanted)
     return Statement(holder, period, totals, page, turnovers)
 
 
-def neighbour(text: str, way: int) -> str:
+def adjacent_period(text: str, way: int) -> str:
     """Return the previous (`way` = -1) or next (`way` = 1) period of the same length."""
     begin, end = days_of(text)
     near = end if way > 0 else begin - timedelta(days=1)
-    return _spelled(near, len(text))
+    return _format_period(near, len(text))
 
 
-def _spelled(day: date, length: int) -> str:
+def _format_period(day: date, length: int) -> str:
     """Format `day` as `2026`, `2026-12` or `2026-12-22`, depending on `length`."""
     return day.isoformat()[:length]

@@ -14,17 +14,17 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import decimals_of, parse_amount
 from tallystick.services.books.queries import (
-    HeldAccount,
-    WantedAccounts,
+    AccountQuery,
+    AccountWithBalances,
+    accounts_with_balances,
     asset_codes,
-    held_accounts,
     positions,
 )
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Position
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.amount_input import amount_typed
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.request_context import PageRequest
 
 ROWS: Final = 100
 
@@ -35,12 +35,12 @@ class Accounts:
 
     codes: Sequence[str]
     positions: tuple[Position, ...]
-    accounts: tuple[HeldAccount, ...]
+    accounts: tuple[AccountWithBalances, ...]
 
 
-async def listed(visit: Visit) -> web.StreamResponse:
+async def listed(visit: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
-    day, (wanted, fields, fault) = visit.day, wanted_accounts(visit)
+    day, (wanted, fields, fault) = visit.day, parse_account_filters(visit)
     newest, found = await visit.ask_of(day, accounts, wanted)
     return visit.page(
         "accounts.html",
@@ -54,7 +54,7 @@ async def listed(visit: Visit) -> web.StreamResponse:
     )
 
 
-def accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> Accounts:
+def accounts(look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery) -> Accounts:
     """Load the data for the accounts page. Filtering by an asset that did not exist on that day
     matches no accounts.
     """
@@ -63,11 +63,11 @@ def accounts(look: Look, viewer: Viewer, wanted: WantedAccounts) -> Accounts:
     return Accounts(
         codes=codes,
         positions=positions(look, viewer, wanted.bank),
-        accounts=held_accounts(look, viewer, wanted) if exists else (),
+        accounts=accounts_with_balances(look, viewer, wanted) if exists else (),
     )
 
 
-def wanted_accounts(visit: Visit) -> tuple[WantedAccounts, dict[str, str], str]:
+def parse_account_filters(visit: PageRequest) -> tuple[AccountQuery, dict[str, str], str]:
     """Parse the account filters. Return the query, the form's field values and an error message
     (empty if the filters are valid).
     """
@@ -82,10 +82,12 @@ def wanted_accounts(visit: Visit) -> tuple[WantedAccounts, dict[str, str], str]:
         exponents = {each.code: each.exponent for each in genesis.assets}
         decimals = exponents.get(asset, decimals_of(asset))
         try:
-            least_minor = parse_amount(amount_typed(fields["least"], asset, decimals), decimals)
+            least_minor = parse_amount(
+                normalize_typed_amount(fields["least"], asset, decimals), decimals
+            )
         except Refused as refused:
             fault = refused.detail
-    wanted = WantedAccounts(
+    wanted = AccountQuery(
         bank=banks.get(fields["bank"]),
         asset=asset or None,
         least_minor=least_minor,

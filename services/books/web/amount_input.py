@@ -16,7 +16,7 @@ from tallystick.wallet.tabular.amount_parser import DecimalSign, plain_amount
 _SIGNS: Final = "+-\N{MINUS SIGN} "
 _DASH: Final = re.compile(r"([.,])[-\N{EN DASH}\N{EM DASH}]{1,2}(?!\d)")
 """Matches `.–` in place of the cents, as on Swiss invoices."""
-_UNDECIDED: Final = re.compile(r"\D*([1-9]\d{0,2})[.,](\d{3})\D*")
+_AMBIGUOUS: Final = re.compile(r"\D*([1-9]\d{0,2})[.,](\d{3})\D*")
 """Matches an amount whose separator before the last three digits could mark thousands or
 decimals.
 """
@@ -31,7 +31,7 @@ _SEPARATORS: Final = str.maketrans(
 _ONCE: Final = "typed"
 
 
-def amounts_meant(text: str, asset: str, decimals: int) -> tuple[int, ...]:
+def possible_amounts(text: str, asset: str, decimals: int) -> tuple[int, ...]:
     """Return every amount that `text` could mean, in minor units and ascending order. The result is
     empty if the text is not an amount or names another currency.
     """
@@ -61,18 +61,18 @@ def _minor(plain: str, decimals: int) -> int:
     )
 
 
-def amount_typed(text: str, asset: str, decimals: int) -> str:
+def normalize_typed_amount(text: str, asset: str, decimals: int) -> str:
     """Normalize a typed payment amount to the format `1250.75`. Raise `Refused(BAD_FIELD)` if it is
     invalid or ambiguous.
     """
-    meant = [format_amount(minor, decimals) for minor in amounts_meant(text, asset, decimals)]
+    meant = [format_amount(minor, decimals) for minor in possible_amounts(text, asset, decimals)]
     if not meant or text.strip().startswith(tuple(_SIGNS)):
         sentence = (
             f"{text!r} is not a valid {asset} amount. Enter an amount such as "
             f"{format_amount(125_075, decimals)}."
         )
         raise Refused(RejectReason.BAD_FIELD, sentence)
-    undecided = _UNDECIDED.fullmatch(_in_ascii(text)) if decimals else None
+    undecided = _AMBIGUOUS.fullmatch(_in_ascii(text)) if decimals else None
     if undecided is not None:
         whole, fraction = undecided.groups()
         sentence = (

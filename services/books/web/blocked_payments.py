@@ -10,9 +10,9 @@ from urllib.parse import urlencode
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.queries import Wanted, payments
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries import PaymentQuery, payments
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment, Page
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
@@ -29,7 +29,7 @@ _NAMES: Final = ("reason", "bank", "after", "day", "before", "held_after", "ende
 
 
 @dataclass(frozen=True, slots=True)
-class Narrowed:
+class BlockedPaymentFilters:
     """Filters and cursor for the list of blocked payments. A field that is None does not filter."""
 
     reason: RejectReason | None = None
@@ -51,7 +51,9 @@ class Narrowed:
         return f"/compliance?{urlencode(fields | ({'after': str(after)} if after else {}))}#ruled"
 
 
-def narrowed_by(query: Mapping[str, str], genesis: Genesis) -> tuple[Narrowed, list[str]]:
+def parse_blocked_filters(
+    query: Mapping[str, str], genesis: Genesis
+) -> tuple[BlockedPaymentFilters, list[str]]:
     """Parse the blocked payment filters. Return them with an error message for each invalid filter,
     which is ignored.
     """
@@ -68,19 +70,21 @@ def narrowed_by(query: Mapping[str, str], genesis: Genesis) -> tuple[Narrowed, l
     if number and bank is None:
         faults.append(f"Unknown bank {number!r}.")
     try:
-        after = place_from(place) if place else None
+        after = parse_place(place) if place else None
     except Refused as refused:
-        return Narrowed(reason, bank), [*faults, refused.detail]
-    return Narrowed(reason, bank, after), faults
+        return BlockedPaymentFilters(reason, bank), [*faults, refused.detail]
+    return BlockedPaymentFilters(reason, bank, after), faults
 
 
-def stopped_on(look: Look, viewer: Viewer, day: Day, narrowed: Narrowed) -> Page[KnownPayment]:
+def blocked_payments_on(
+    look: ReadSnapshot, viewer: Viewer, day: Day, narrowed: BlockedPaymentFilters
+) -> Page[KnownPayment]:
     """Return one page of the day's blocked payments that the viewer may see, oldest first.
 
     Each reason is queried separately. The page ends where the first of those queries stopped, so
     that the next page skips nothing.
     """
-    wanted = Wanted(
+    wanted = PaymentQuery(
         after=narrowed.after,
         newest_first=False,
         limit=ROWS,

@@ -22,7 +22,7 @@ from tallystick.network.wire.transactions import (
     Witness,
 )
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.sessions import FORM
 from tallystick.wallet.core.signed_transaction import Signed, seal
 
@@ -36,7 +36,7 @@ _TOO_LONG: Final = (
 )
 
 
-async def form_said(visit: Visit) -> dict[str, str]:
+async def read_submit_form(visit: PageRequest) -> dict[str, str]:
     """Return the submitted form's fields. Raise `Refused` if the user may not submit transactions
     or the CSRF token is invalid.
     """
@@ -80,14 +80,14 @@ def signed_by_wallet(said: dict[str, str], kind: type[T], digester: Digester) ->
     return draft, seal(replace(draft, witnesses=(witness,)), digester)
 
 
-def shown(value: Any) -> Any:
+def json_safe_typed_data(value: Any) -> Any:
     """Convert EIP-712 typed data to JSON-safe values: bytes become 0x-prefixed hex, and large
     integers become strings.
     """
     if isinstance(value, bytes):
         return f"0x{value.hex()}"
     if isinstance(value, dict):
-        return {name: shown(each) for name, each in value.items()}
+        return {name: json_safe_typed_data(each) for name, each in value.items()}
     if isinstance(value, list):
-        return [shown(each) for each in value]
+        return [json_safe_typed_data(each) for each in value]
     return str(value) if isinstance(value, int) and value >= 2**53 else value

@@ -12,31 +12,31 @@ from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.services.books.api.table_export import Table, send_table
 from tallystick.services.books.queries import (
     LIMIT_MAX,
-    HeldAccount,
-    Wanted,
-    WantedAccounts,
-    WantedChanges,
+    AccountQuery,
+    AccountWithBalances,
+    ChangeQuery,
+    PaymentQuery,
+    accounts_with_balances,
     asset_codes,
-    decisions,
-    held_accounts,
+    governance_changes_page,
     payments,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
 from tallystick.services.books.queries.governance_changes import CHANGES_MAX
 from tallystick.services.books.queries.rejection_advice import advice_for
-from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Moment, Row
+from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import (
-    Decided,
+    ChangeKind,
     Decision,
     KnownPayment,
     Party,
     SignedChange,
 )
-from tallystick.services.books.web.account_list import wanted_accounts
+from tallystick.services.books.web.account_list import parse_account_filters
 from tallystick.services.books.web.formatting import KINDS, Day
-from tallystick.services.books.web.limits_and_roles import wanted_changes
-from tallystick.services.books.web.list_filters import filters_of
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.limits_and_roles import parse_change_filters
+from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.templating import span
 from tallystick.wallet.core.change_description import FRAUD_SCORE, score_rule
 
@@ -83,38 +83,40 @@ CHANGES: Final = (
 )
 
 
-async def payments_file(visit: Visit) -> web.StreamResponse:
+async def payments_file(visit: PageRequest) -> web.StreamResponse:
     """Export all payments that match the filters, newest first."""
-    query = {name: value for name, value in visit.request.query.items() if name not in _OURS}
+    query = {
+        name: value for name, value in visit.request.query.items() if name not in _EXPORT_PARAMETERS
+    }
     assets = await visit.ask(asset_codes)
-    filters = filters_of(query, visit.pages.books.genesis, visit.pages.zone, assets)
+    filters = parse_list_filters(query, visit.pages.books.genesis, visit.pages.zone, assets)
     return await _send(
         visit, "payments", Table("Payments", PAYMENTS, _payments(visit, filters.wanted))
     )
 
 
-async def accounts_file(visit: Visit) -> web.StreamResponse:
+async def accounts_file(visit: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
-    day, (wanted, _, _) = visit.day, wanted_accounts(visit)
+    day, (wanted, _, _) = visit.day, parse_account_filters(visit)
     rows = _accounts(visit, day, replace(wanted, limit=ACCOUNTS_MAX))
     return await _send(visit, f"accounts-{day.date}", Table("Accounts", ACCOUNTS, rows))
 
 
-async def changes_file(visit: Visit) -> web.StreamResponse:
+async def changes_file(visit: PageRequest) -> web.StreamResponse:
     """Export the changes to limits, tiers, assets and roles, newest first."""
-    day, wanted = visit.day, replace(wanted_changes(visit), limit=CHANGES_MAX)
+    day, wanted = visit.day, replace(parse_change_filters(visit), limit=CHANGES_MAX)
     return await _send(visit, "changes", Table("Changes", CHANGES, _changes(visit, day, wanted)))
 
 
-_OURS: Final = ("format", "decimal")
+_EXPORT_PARAMETERS: Final = ("format", "decimal")
 
 
-async def _send(visit: Visit, name: str, table: Table) -> web.StreamResponse:
+async def _send(visit: PageRequest, name: str, table: Table) -> web.StreamResponse:
     return await send_table(visit.request, visit.viewer.name, name, table, visit.pages.zone.info)
 
 
-async def _payments(visit: Visit, wanted: Wanted) -> AsyncIterator[Sequence[Row]]:
-    page: Wanted | None = replace(wanted, limit=LIMIT_MAX)
+async def _payments(visit: PageRequest, wanted: PaymentQuery) -> AsyncIterator[Sequence[Row]]:
+    page: PaymentQuery | None = replace(wanted, limit=LIMIT_MAX)
     while page is not None:
         found = await visit.ask(payments, page)
         yield [_payment(each) for each in found.lines]
@@ -125,7 +127,7 @@ def _payment(payment: KnownPayment) -> Row:
     asset, minor, settled = payment.asset, payment.asked_minor, payment.status == 1
     payer, payee = payment.payer, payment.payee
     return (
-        Moment(payment.time_ms),
+        TimestampCell(payment.time_ms),
         KINDS.get(payment.kind, ""),
         payer.bank,
         payer.account.hex(),
@@ -143,16 +145,18 @@ def _payment(payment: KnownPayment) -> Row:
     )
 
 
-async def _accounts(visit: Visit, day: Day, wanted: WantedAccounts) -> AsyncIterator[Sequence[Row]]:
+async def _accounts(
+    visit: PageRequest, day: Day, wanted: AccountQuery
+) -> AsyncIterator[Sequence[Row]]:
     while True:
-        _, found = await visit.ask_of(day, held_accounts, wanted)
+        _, found = await visit.ask_of(day, accounts_with_balances, wanted)
         yield [row for each in found for row in _account(each)]
         if len(found) < wanted.limit:
             return
         wanted = replace(wanted, after=found[-1].known.account)
 
 
-def _account(each: HeldAccount) -> Iterator[Row]:
+def _account(each: AccountWithBalances) -> Iterator[Row]:
     known = each.known
     who = known.bank, known.serial or None, known.account.hex(), known.tier
     for held in each.balances:
@@ -161,9 +165,11 @@ def _account(each: HeldAccount) -> Iterator[Row]:
         yield *who, None, None
 
 
-async def _changes(visit: Visit, day: Day, wanted: WantedChanges) -> AsyncIterator[Sequence[Row]]:
+async def _changes(
+    visit: PageRequest, day: Day, wanted: ChangeQuery
+) -> AsyncIterator[Sequence[Row]]:
     while True:
-        _, page = await visit.ask_of(day, decisions, wanted)
+        _, page = await visit.ask_of(day, governance_changes_page, wanted)
         yield [_decision(signed, each) for signed in page.lines for each in signed.decisions]
         if page.next is None:
             return
@@ -172,9 +178,9 @@ async def _changes(visit: Visit, day: Day, wanted: WantedChanges) -> AsyncIterat
 
 def _decision(signed: SignedChange, each: Decision) -> Row:
     asset, account = each.asset, each.account
-    limit = each.kind is Decided.LIMIT
+    limit = each.kind is ChangeKind.LIMIT
     return (
-        Moment(signed.time_ms),
+        TimestampCell(signed.time_ms),
         span(each.rule) if limit else each.role or each.kind.value,
         None if asset is None else asset.code,
         each.tier if limit else None,
@@ -191,7 +197,7 @@ def _decision(signed: SignedChange, each: Decision) -> Row:
 
 
 def _value(each: Decision, number: int | None, holder: Party | None) -> Cell:
-    if each.kind is Decided.ROLE:
+    if each.kind is ChangeKind.ROLE:
         return None if holder is None else f"{holder.bank} {holder.account.hex()}"
     if number is not None and each.rule == FRAUD_SCORE:
         return score_rule(number)

@@ -15,11 +15,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries import payment
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
 
-TOOK_NO_ID: Final = frozenset(
+KEY_NOT_CONSUMED_REASONS: Final = frozenset(
     {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
 )
 """Rejection reasons for which a transaction does not consume its idempotency key."""
@@ -30,7 +30,9 @@ paid again.
 """
 
 
-def made_under(look: Look, viewer: Viewer, payer: AccountId, id_: PaymentId) -> KnownPayment | None:
+def payment_with_key(
+    look: ReadSnapshot, viewer: Viewer, payer: AccountId, id_: PaymentId
+) -> KnownPayment | None:
     """Return the payment that consumed the payer's idempotency key `id_`, whatever its outcome, or
     None if the key is unused.
     """
@@ -40,23 +42,25 @@ def made_under(look: Look, viewer: Viewer, payer: AccountId, id_: PaymentId) -> 
         if refused.reason is not RejectReason.NOT_FOUND:
             raise
         return None
-    return None if found.reason in TOOK_NO_ID else found  # anyone can cause such a rejection
+    return (
+        None if found.reason in KEY_NOT_CONSUMED_REASONS else found
+    )  # anyone can cause such a rejection
 
 
 def next_attempt(
-    look: Look, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
+    look: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
 ) -> tuple[PaymentId, KnownPayment | None]:
     """Return the first of `ids` that no failed payment has consumed, and the settled or pending
     payment that uses it, if any.
     """
     for id_ in ids:
-        found = made_under(look, viewer, payer, id_)
+        found = payment_with_key(look, viewer, payer, id_)
         if found is None or found.status not in (Status.REJECTED, Status.EXPIRED):
             return id_, found
     raise Refused(RejectReason.BAD_FIELD, "Too many attempts were rejected. Start a new payment.")
 
 
-def page_of(place: Place, *, before: bool) -> str:
+def payment_page_url(place: Place, *, before: bool) -> str:
     """Return the URL of a payment's page for the user who just submitted it. Set `before` if the
     submission was a duplicate.
     """

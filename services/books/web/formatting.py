@@ -36,7 +36,7 @@ def short(account: bytes) -> str:
     return f"{text[:6]}…{text[-4:]}"
 
 
-def lasted(ms: int) -> str:
+def format_elapsed(ms: int) -> str:
     """Format a duration using at most its two largest units: `0.4 s`, `3 min 20 s`, `2 h 5 min`,
     `3 days`.
     """
@@ -107,7 +107,7 @@ class Day:
         return (self.date - timedelta(days=1)).isoformat()
 
 
-def hours_of(times_ms: Iterable[int], day: Day) -> tuple[int, int]:
+def active_hours(times_ms: Iterable[int], day: Day) -> tuple[int, int]:
     """Return the range of whole hours within `day` that covers `times_ms`, or the whole day if none
     of them fall on it.
     """
@@ -172,7 +172,7 @@ class Zone:
         return self.info.key if short_ in {"", self.info.key} else f"{self.info.key} ({short_})"
 
 
-def on_day(date_: date) -> str:
+def format_long_date(date_: date) -> str:
     """Format a date in full, as in `Wednesday, 23 December 2026`."""
     return f"{date_:%A}, {date_.day} {date_:%B %Y}"
 

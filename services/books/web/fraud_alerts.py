@@ -10,15 +10,19 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.fraud_dispositions import give_verdict, may_judge
-from tallystick.services.books.fraud_views import Notice
-from tallystick.services.books.queries.fraud_alerts import WantedNotices, judged_between, notices
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.fraud_dispositions import may_record_disposition, record_disposition
+from tallystick.services.books.fraud_views import FraudAlertView
+from tallystick.services.books.queries.fraud_alerts import (
+    FraudAlertQuery,
+    alerts_reviewed_between,
+    notices,
+)
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
-from tallystick.services.books.web.login import inside
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.login import safe_redirect_path
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.sessions import FORM
 
 OPEN_MAX: Final = 100
@@ -26,14 +30,14 @@ JUDGED_MAX: Final = 50
 IS_FRAUD: Final[Mapping[str, bool]] = {"yes": True, "no": False}
 """Valid values of the form field `fraud`."""
 
-Payers = tuple[tuple[Notice, ...], ...]
+Payers = tuple[tuple[FraudAlertView, ...], ...]
 """Alerts grouped by payer, oldest first within each group. The payer with the highest score comes
 first.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class Noticed:
+class DayFraudAlerts:
     """The fraud alerts on one day's worklist."""
 
     open: Payers
@@ -52,14 +56,16 @@ class Noticed:
         return sum(map(len, self.open))
 
 
-def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None) -> Noticed:
+def load_day_fraud_alerts(
+    look: ReadSnapshot, viewer: Viewer, day: Day, before: Place | None = None
+) -> DayFraudAlerts:
     """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
-    then = WantedNotices(judged_before_ms=day.to_ms)
+    then = FraudAlertQuery(judged_before_ms=day.to_ms)
     open_ = notices(look, viewer, replace(then, judged=False, before=before, limit=OPEN_MAX))
     done = notices(look, viewer, replace(then, judged=True, from_ms=day.from_ms, limit=JUDGED_MAX))
-    lately = judged_between(look, viewer, day.from_ms, day.to_ms, JUDGED_MAX + 1)
+    lately = alerts_reviewed_between(look, viewer, day.from_ms, day.to_ms, JUDGED_MAX + 1)
     judged = {each.payment.place: each for each in (*lately, *done.lines)}
-    return Noticed(
+    return DayFraudAlerts(
         open=_by_payer(open_.lines),
         earlier=open_.next,
         has_more=open_.next is not None and open_.searched_to is None,
@@ -68,35 +74,35 @@ def noticed_on(look: Look, viewer: Viewer, day: Day, before: Place | None = None
     )
 
 
-def judges(visit: Visit) -> bool:
+def can_record_disposition(visit: PageRequest) -> bool:
     """Return whether the user may record fraud dispositions."""
-    return may_judge(visit.viewer, compliance=visit.identity.compliance)
+    return may_record_disposition(visit.viewer, compliance=visit.identity.compliance)
 
 
-async def judge(visit: Visit) -> web.StreamResponse:
+async def judge(visit: PageRequest) -> web.StreamResponse:
     """Save the submitted fraud disposition and redirect back to the form's page."""
-    place = place_from(visit.request.match_info["place"])
+    place = parse_place(visit.request.match_info["place"])
     found = await visit.request.post()
     said = {name: value for name, value in found.items() if isinstance(value, str)}
     if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if said.get("fraud") not in IS_FRAUD:
         raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
-    await keep_verdict(visit, place, is_fraud=IS_FRAUD[said["fraud"]])
-    back = inside(said.get("back", f"/payments/{place}"))
+    await save_user_disposition(visit, place, is_fraud=IS_FRAUD[said["fraud"]])
+    back = safe_redirect_path(said.get("back", f"/payments/{place}"))
     return web.Response(status=303, headers={hdrs.LOCATION: f"{back}#noticed"})
 
 
-async def keep_verdict(visit: Visit, place: Place, *, is_fraud: bool) -> None:
-    """Save the user's fraud disposition for the payment at `place`; see `give_verdict`."""
+async def save_user_disposition(visit: PageRequest, place: Place, *, is_fraud: bool) -> None:
+    """Save the user's fraud disposition for the payment at `place`; see `record_disposition`."""
     books, compliance = visit.pages.books, visit.identity.compliance
-    await give_verdict(
+    await record_disposition(
         books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance
     )
 
 
-def _by_payer(found: Iterable[Notice]) -> Payers:
-    payers: dict[bytes, list[Notice]] = {}
+def _by_payer(found: Iterable[FraudAlertView]) -> Payers:
+    payers: dict[bytes, list[FraudAlertView]] = {}
     for each in sorted(found, key=lambda each: each.payment.place):
         payers.setdefault(each.payment.payer.account, []).append(each)
     ranked = sorted(payers.values(), key=lambda group: -max(each.score for each in group))

@@ -23,17 +23,25 @@ from tallystick.network.wire.transactions import Decide, Ruling
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.api.dependencies import ask
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.fraud_views import Notice
-from tallystick.services.books.queries.fraud_alerts import notice_of
+from tallystick.services.books.fraud_views import FraudAlertView
+from tallystick.services.books.queries.fraud_alerts import fraud_alert_for
 from tallystick.services.books.queries.holds import case_of
 from tallystick.services.books.queries.payee_names import for_people
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, Case
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.browser_signatures import form_said, shown, signed_by_wallet
-from tallystick.services.books.web.fraud_alerts import IS_FRAUD, judges, keep_verdict
+from tallystick.services.books.web.browser_signatures import (
+    json_safe_typed_data,
+    read_submit_form,
+    signed_by_wallet,
+)
+from tallystick.services.books.web.fraud_alerts import (
+    IS_FRAUD,
+    can_record_disposition,
+    save_user_disposition,
+)
 from tallystick.services.books.web.payment_form import PAYING
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import hold_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
@@ -51,34 +59,36 @@ VERDICTS: Final = {
 log = structlog.get_logger("tallystick.books.pages")
 
 
-class _Known(NamedTuple):
+class _CaseDetails(NamedTuple):
     """A case and its fraud score, read from one database snapshot."""
 
     case: Case
-    notice: Notice | None
+    notice: FraudAlertView | None
     as_of: AsOf
 
 
-async def shown_case(visit: Visit) -> web.StreamResponse:
+async def show_case(visit: PageRequest) -> web.StreamResponse:
     """Render the case for the digest in the URL, with the accounts that may decide it."""
-    return await _case(visit)
+    return await _render_case(visit)
 
 
-async def prepare(visit: Visit) -> web.StreamResponse:
+async def prepare(visit: PageRequest) -> web.StreamResponse:
     """Build the unsigned decision and render the page on which the reviewer signs it."""
-    said = await form_said(visit)
-    known = await visit.ask(_known, _digest(visit))
+    said = await read_submit_form(visit)
+    known = await visit.ask(_load_case, _digest(visit))
     if not _can_sign(visit):
-        return await _case(visit, "Your token does not allow decisions on this payment.", 403)
+        return await _render_case(
+            visit, "Your token does not allow decisions on this payment.", 403
+        )
     case, payment = known.case, known.case.payment
     chosen = said.get("account", "").strip()
     genesis = visit.pages.books.genesis
     ruling = VERDICTS.get(said.get("verdict", ""))
     if ruling is None:
         raise Refused(RejectReason.BAD_FIELD, "Choose a decision.")
-    fraud = _fraud_said(visit, said, known)
+    fraud = _disposition_from_form(visit, said, known)
     if ruling is Ruling.LET_GO and IS_FRAUD.get(fraud):
-        return await _case(
+        return await _render_case(
             visit,
             "You cannot release a payment that you marked as fraud. Change one of your choices.",
             400,
@@ -98,7 +108,7 @@ async def prepare(visit: Visit) -> web.StreamResponse:
             valid_for_ms=VALID_MS,
         )
     except Refused as refused:
-        return await _case(visit, refused.detail, 400, chosen)
+        return await _render_case(visit, refused.detail, 400, chosen)
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     return visit.page(
         "decide_sign.html",
@@ -106,33 +116,33 @@ async def prepare(visit: Visit) -> web.StreamResponse:
         verdict=said["verdict"],
         fraud=fraud,
         transaction=encode(draft).hex(),
-        typed=json.encode(shown(typed_data(domain, draft))).decode(),
+        typed=json.encode(json_safe_typed_data(typed_data(domain, draft))).decode(),
         chain=hex(domain.chain),
         until_ms=draft.valid_until_ms,
     )
 
 
-async def send(visit: Visit) -> web.StreamResponse:
+async def send(visit: PageRequest) -> web.StreamResponse:
     """Submit the signed decision, then show the updated case.
 
     Resubmitting a decision is safe: it takes effect once. A fraud disposition in the same form is
     saved unless the ledger rejects the decision.
     """
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
         draft, signed = signed_by_wallet(said, Decide, Digester(domain))
     except Refused as refused:
-        return await _case(visit, refused.detail, 400)
+        return await _render_case(visit, refused.detail, 400)
     if draft.payment != _digest(visit):
-        return await _case(visit, "The signed decision is for a different payment.", 400)
-    known = await visit.ask(_known, _digest(visit)) if said.get("fraud") else None
-    fraud = "" if known is None else _fraud_said(visit, said, known)
-    status, fault, height = await _sent(visit, signed)
+        return await _render_case(visit, "The signed decision is for a different payment.", 400)
+    known = await visit.ask(_load_case, _digest(visit)) if said.get("fraud") else None
+    fraud = "" if known is None else _disposition_from_form(visit, said, known)
+    status, fault, height = await _submit_decision(visit, signed)
     if known is not None and fraud and status != _REJECTED:
         try:
-            await keep_verdict(visit, known.case.payment.place, is_fraud=IS_FRAUD[fraud])
+            await save_user_disposition(visit, known.case.payment.place, is_fraud=IS_FRAUD[fraud])
         except OperationalError as error:
             log.warning("could not save the fraud disposition", error=str(error))
             fault = (
@@ -140,12 +150,12 @@ async def send(visit: Visit) -> web.StreamResponse:
                 "been saved. Enter it again."
             )
     if fault:
-        return await _case(visit, fault, status)
+        return await _render_case(visit, fault, status)
     page = f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}"
     return web.Response(status=303, headers={hdrs.LOCATION: page})
 
 
-async def _sent(visit: Visit, signed: Signed) -> tuple[int, str, int]:
+async def _submit_decision(visit: PageRequest, signed: Signed) -> tuple[int, str, int]:
     """Submit a decision. Return the HTTP status, an error message (empty on success) and the height
     of the decision's block.
     """
@@ -167,18 +177,26 @@ _REJECTED: Final = 409
 _OPEN: Final = "Your decision is not confirmed yet. Reload this page before you decide again."
 
 
-def _fraud_said(visit: Visit, said: dict[str, str], known: _Known) -> str:
+def _disposition_from_form(visit: PageRequest, said: dict[str, str], known: _CaseDetails) -> str:
     """Return the form's fraud disposition as a key of `IS_FRAUD`. Return "" if there is none, the
     payment has no fraud score, or the user may not record one.
     """
     fraud = said.get("fraud", "")
-    return fraud if fraud in IS_FRAUD and known.notice is not None and judges(visit) else ""
+    return (
+        fraud
+        if fraud in IS_FRAUD and known.notice is not None and can_record_disposition(visit)
+        else ""
+    )
 
 
-async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = "") -> web.Response:
+async def _render_case(
+    visit: PageRequest, fault: str = "", status: int = 200, chosen: str = ""
+) -> web.Response:
     """Render the case page, after waiting for the block given by the `min_height` parameter."""
     digest = _digest(visit)
-    known = await ask(visit.request, lambda look: _known(for_people(look), visit.viewer, digest))
+    known = await ask(
+        visit.request, lambda look: _load_case(for_people(look), visit.viewer, digest)
+    )
     decides = known.case.ended is None and _can_sign(visit)
     is_refresh = "HX-Request" in visit.request.headers
     payer = known.case.payment.payer
@@ -199,19 +217,19 @@ async def _case(visit: Visit, fault: str = "", status: int = 200, chosen: str = 
         root=root,
         chosen=chosen,
         notice=known.notice,
-        judges=judges(visit),
+        judges=can_record_disposition(visit),
         fault=fault,
         poll=None if known.case.ended else f"/waiting/{digest.hex()}",
     )
 
 
-def _can_sign(visit: Visit) -> bool:
+def _can_sign(visit: PageRequest) -> bool:
     """Return whether the user can submit a decision. Supervisors have read-only access."""
     can_submit = bool(visit.identity.token) and PAYING in visit.request.app
     return can_submit and not visit.viewer.everything
 
 
-async def _reviewers(visit: Visit, bank: int, root: bytes) -> tuple[bytes, ...]:
+async def _reviewers(visit: PageRequest, bank: int, root: bytes) -> tuple[bytes, ...]:
     """Return the bank's root account and its appointed reviewers; empty if no node responds."""
     try:
         appointed = await visit.request.app[PAYING].reviewers(bank, visit.identity.token)
@@ -221,12 +239,12 @@ async def _reviewers(visit: Visit, bank: int, root: bytes) -> tuple[bytes, ...]:
     return (root, *(each for each in appointed if each != root))
 
 
-def _known(look: Look, viewer: Viewer, digest: bytes) -> _Known:
+def _load_case(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> _CaseDetails:
     case = case_of(look, viewer, digest)
-    return _Known(case, notice_of(look, viewer, case.payment), look.as_of)
+    return _CaseDetails(case, fraud_alert_for(look, viewer, case.payment), look.as_of)
 
 
-def _digest(visit: Visit) -> bytes:
+def _digest(visit: PageRequest) -> bytes:
     try:
         digest = bytes.fromhex(visit.request.match_info["digest"])
     except ValueError:

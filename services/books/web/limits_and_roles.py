@@ -9,18 +9,18 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.cursor import place_from
+from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import (
-    WantedChanges,
+    ChangeQuery,
     asset_codes,
-    decisions,
-    limits_now,
-    roles_now,
+    current_limits,
+    current_roles,
+    governance_changes_page,
 )
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.view_models import Decided, Page, Party, SignedChange
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import ChangeKind, Page, Party, SignedChange
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.request_context import PageRequest
 
 CAP: Final = 1
 ROLLING: Final = 4
@@ -55,34 +55,34 @@ class Rules:
     changes: Page[SignedChange]
 
 
-async def in_force(visit: Visit) -> web.StreamResponse:
+async def in_force(visit: PageRequest) -> web.StreamResponse:
     """Render the rules in force on the selected day, and the changes up to the end of that day."""
-    day, wanted = visit.day, wanted_changes(visit)
-    newest, rules = await visit.ask_of(day, rules_of, wanted)
+    day, wanted = visit.day, parse_change_filters(visit)
+    newest, rules = await visit.ask_of(day, load_rules_page, wanted)
     fields = {"asset": wanted.asset or "", "kind": "" if wanted.kind is None else wanted.kind.value}
     return visit.page("rules.html", newest, rules=rules, day=day, fields=fields)
 
 
-def wanted_changes(visit: Visit) -> WantedChanges:
+def parse_change_filters(visit: PageRequest) -> ChangeQuery:
     """Parse the change history filters from the query string. An unknown `kind` is ignored."""
     kind = visit.field("kind")
     before = visit.field("before")
-    return WantedChanges(
-        kind=Decided(kind) if kind in set(Decided) else None,
+    return ChangeQuery(
+        kind=ChangeKind(kind) if kind in set(ChangeKind) else None,
         asset=visit.field("asset").upper() or None,
-        before=place_from(before) if before else None,
+        before=parse_place(before) if before else None,
     )
 
 
-def rules_of(look: Look, viewer: Viewer, wanted: WantedChanges) -> Rules:
+def load_rules_page(look: ReadSnapshot, viewer: Viewer, wanted: ChangeQuery) -> Rules:
     """Load the rules in force as of the snapshot's block, and one page of the change history."""
-    limits = limits_now(look)
+    limits = current_limits(look)
     return Rules(
         codes=asset_codes(look),
         limits=_by_asset(limits),
         numbers=sorted({CAP, ROLLING, *(each.rule for each in limits)}),
-        roles=roles_now(look),
-        changes=decisions(look, viewer, wanted),
+        roles=current_roles(look),
+        changes=governance_changes_page(look, viewer, wanted),
     )
 
 

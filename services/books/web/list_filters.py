@@ -1,4 +1,4 @@
-"""Parses a list page's filters and cursor from the query string into a `Wanted`.
+"""Parses a list page's filters and cursor from the query string into a `PaymentQuery`.
 
 Invalid input, whether typed or from an old link, never fails the page. The filter is ignored and an
 error message appears in the form.
@@ -13,8 +13,8 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.queries import Wanted
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 
 ROWS: Final = 50
@@ -32,7 +32,7 @@ _NO_FILTERS: Final = ("before", "after", "period", "day")
 class Filters:
     """A list's parsed filters, with the values and errors to show in its form."""
 
-    wanted: Wanted
+    wanted: PaymentQuery
     chosen: dict[str, str]
     """The text of each filter that is set, by name."""
     faults: tuple[str, ...]
@@ -50,7 +50,7 @@ class Filters:
         return f"{path}?{urlencode(fields)}" if fields else path
 
 
-def filters_of(
+def parse_list_filters(
     query: Mapping[str, str], genesis: Genesis, zone: Zone, assets: Sequence[str]
 ) -> Filters:
     """Parse the filters in a query string. `assets` lists the network's current asset codes."""
@@ -65,9 +65,9 @@ def filters_of(
         for name in dict.fromkeys(query)
         if name not in _FILTERS + _NO_FILTERS
     ]
-    wanted = Wanted(limit=ROWS)
+    wanted = PaymentQuery(limit=ROWS)
     for name, text in chosen.items():
-        found = _with(wanted, name, text, genesis, zone, assets)
+        found = _apply_filter(wanted, name, text, genesis, zone, assets)
         if isinstance(found, str):
             faults.append(found)
         else:
@@ -77,7 +77,7 @@ def filters_of(
     for name in ("before", "after"):
         if text := query.get(name, "").strip():
             try:
-                place = place_from(text)
+                place = parse_place(text)
             except Refused as refused:
                 faults.append(refused.detail)
             else:
@@ -89,9 +89,9 @@ def filters_of(
     return Filters(wanted, chosen, tuple(faults), assets)
 
 
-def _with(
-    wanted: Wanted, name: str, text: str, genesis: Genesis, zone: Zone, assets: Sequence[str]
-) -> Wanted | str:
+def _apply_filter(
+    wanted: PaymentQuery, name: str, text: str, genesis: Genesis, zone: Zone, assets: Sequence[str]
+) -> PaymentQuery | str:
     """Return `wanted` with one filter added, or an error message if the value is invalid."""
     match name:
         case "state" if text == "issued":

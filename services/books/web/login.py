@@ -7,10 +7,10 @@ from aiohttp import BodyPartReader, hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
-from tallystick.services.books.web.request_context import SHARED, Pages
+from tallystick.services.books.web.request_context import SHARED, WebDependencies
 from tallystick.services.books.web.sessions import (
     FORM,
-    OUT,
+    ID_TOKEN_COOKIE,
     SESSION,
     Identity,
     drop_cookie,
@@ -21,7 +21,7 @@ from tallystick.wallet.tabular.text_encoding import secret_in
 FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX
 """Size limit of a form field. Allows for whitespace and line breaks that email adds to a token."""
 _FIELDS_MAX: Final = 8
-_STRANGE: Final = "This form has expired or did not come from this site. Submit it again."
+_FORM_EXPIRED: Final = "This form has expired or did not come from this site. Submit it again."
 
 
 async def sign_in_page(request: web.Request) -> web.Response:
@@ -30,7 +30,7 @@ async def sign_in_page(request: web.Request) -> web.Response:
     """
     pages = request.app[SHARED]
     now_ms = pages.now_ms()
-    next_ = inside(request.query.get("next", "/"))
+    next_ = safe_redirect_path(request.query.get("next", "/"))
     if pages.sessions.of(request, now_ms) is not None:
         return web.Response(status=303, headers={hdrs.LOCATION: next_})
     return sign_in_form(request, next_)
@@ -42,9 +42,9 @@ async def sign_in(request: web.Request) -> web.Response:
     """
     pages = request.app[SHARED]
     fields = await _fields(request)
-    next_ = inside(fields.get("next", "/"))
+    next_ = safe_redirect_path(fields.get("next", "/"))
     try:
-        fault = _STRANGE
+        fault = _FORM_EXPIRED
         if pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
             identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
             response = web.Response(status=303, headers={hdrs.LOCATION: next_})
@@ -78,7 +78,7 @@ def sign_in_form(
     )
 
 
-def begin_session(response: web.Response, pages: Pages, identity: Identity) -> int:
+def begin_session(response: web.Response, pages: WebDependencies, identity: Identity) -> int:
     """Set the session cookie, which expires with the user's token. Return its length in
     characters.
     """
@@ -99,27 +99,32 @@ async def sign_out(request: web.Request) -> web.Response:
     fields = await _fields(request)
     if not pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
         return web.Response(status=303, headers={hdrs.LOCATION: "/"})
-    address = _way_out(request)
+    address = _provider_logout_url(request)
     if address:
         response = pages.rendering.page(request, "arriving.html", pages.now_ms(), address=address)
     else:
         response = web.Response(status=303, headers={hdrs.LOCATION: "/sign-in"})
     drop_cookie(response, SESSION)
-    drop_cookie(response, OUT)
+    drop_cookie(response, ID_TOKEN_COOKIE)
     return response
 
 
-def _way_out(request: web.Request) -> str:
+def _provider_logout_url(request: web.Request) -> str:
     """Return the identity provider's sign-out URL, or "" if the user signed in with a token."""
     pages = request.app[SHARED]
     identity = pages.sessions.of(request, pages.now_ms())
     if pages.issuers is None or identity is None or not identity.issuer:
         return ""
-    id_token = pages.sessions.opened_as(OUT, request.cookies.get(OUT, ""), str) or ""
-    return pages.issuers.way_out(identity, id_token, f"https://{request.host}/sign-in")
+    id_token = (
+        pages.sessions.decrypt_cookie(
+            ID_TOKEN_COOKIE, request.cookies.get(ID_TOKEN_COOKIE, ""), str
+        )
+        or ""
+    )
+    return pages.issuers.logout_url(identity, id_token, f"https://{request.host}/sign-in")
 
 
-def inside(path: str) -> str:
+def safe_redirect_path(path: str) -> str:
     """Return `path` if it is a safe local redirect target, otherwise `/`."""
     ours = path.startswith("/") and not path.startswith(("//", "/\\", "/sign-"))
     return path if ours and path.isprintable() and "\\" not in path else "/"

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.auth.tokens import Principal, Scope, Tokens
+from tallystick.server.auth.tokens import Principal, Scope, TokenVerifier
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.sessions import Identity
 
@@ -37,7 +37,7 @@ class TokenSignIn:
 
     def __init__(
         self,
-        tokens: Tokens | None,
+        tokens: TokenVerifier | None,
         viewer_of: Callable[[Principal], Viewer],
     ) -> None:
         """If `tokens` is None, this server accepts no tokens and every sign-in fails."""

@@ -27,15 +27,15 @@ import structlog
 from tallystick.network.openid_client import Client, TokenResponse
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.auth.identity_providers import People
-from tallystick.server.auth.oidc_discovery import FoundKeys
-from tallystick.server.auth.tokens import Principal, Tokens, UnknownKey, claims_in
+from tallystick.server.auth.identity_providers import LoginSettings
+from tallystick.server.auth.oidc_discovery import ProviderKeyCache
+from tallystick.server.auth.tokens import Principal, TokenVerifier, UnknownKey, claims_in
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.login_methods import identity_of
 from tallystick.services.books.web.sessions import Identity
 from tallystick.wallet.tabular.text_encoding import secret_in
 
-WAY_MS: Final = 15 * 60_000
+SIGN_IN_TIMEOUT_MS: Final = 15 * 60_000
 """Time allowed for signing in at the provider. Long enough to find a phone or reset a password."""
 EXCHANGES_MAX: Final = 16
 """Maximum number of concurrent authorization code exchanges. Further exchanges wait."""
@@ -45,7 +45,7 @@ log = structlog.get_logger("tallystick.books.pages")
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class PendingSignIn:
     """State of a sign-in in progress, stored in an encrypted cookie."""
 
     issuer: str
@@ -59,7 +59,7 @@ class Way:
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
+class CompletedSignIn:
     """The result of a successful OpenID Connect sign-in."""
 
     identity: Identity
@@ -73,8 +73,8 @@ class IssuerSignIn:
 
     def __init__(
         self,
-        issuers: Mapping[str, FoundKeys],
-        tokens: Tokens,
+        issuers: Mapping[str, ProviderKeyCache],
+        tokens: TokenVerifier,
         viewer_of: Callable[[Principal], Viewer],
         now_ms: Callable[[], int],
     ) -> None:
@@ -86,21 +86,21 @@ class IssuerSignIn:
         """Return the names of the identity providers that offer interactive sign-in."""
         return [known.name for known in self._issuers.values() if known.entry.people is not None]
 
-    async def begin(self, name: str, back: str, next_: str) -> tuple[str, Way]:
+    async def begin(self, name: str, back: str, next_: str) -> tuple[str, PendingSignIn]:
         """Return the provider's authorization URL and the state to store in the browser. Raise
         `Refused` if the provider is unknown or unavailable.
         """
         known, people = self._named(name)
         if known.offer is None:
-            await known.look_again()  # concurrent requests share this refresh
+            await known.refresh_and_wait()  # concurrent requests share this refresh
         offer = known.offer
         if offer is None:  # discovery is incomplete; do not redirect to a provider that may hang
-            raise _silent(name)
+            raise _provider_unavailable(name)
         if not offer.sign_in:
             raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
-        ends_ms = self._now_ms() + WAY_MS
-        way = Way(known.entry.url, state, nonce, verifier, next_, back, ends_ms)
+        ends_ms = self._now_ms() + SIGN_IN_TIMEOUT_MS
+        way = PendingSignIn(known.entry.url, state, nonce, verifier, next_, back, ends_ms)
         challenge = urlsafe_b64encode(sha256(way.verifier.encode()).digest()).rstrip(b"=").decode()
         asked = {
             "response_type": "code",
@@ -116,7 +116,7 @@ class IssuerSignIn:
             asked["acr_values"] = " ".join(sorted(people.acr))
         return _with_query(offer.sign_in, asked), way
 
-    async def end(self, way: Way | None, answer: Mapping[str, str]) -> Arrived:
+    async def end(self, way: PendingSignIn | None, answer: Mapping[str, str]) -> CompletedSignIn:
         """Complete the sign-in from the provider's callback parameters. Raise `Refused` with a
         message for the user on failure.
         """
@@ -144,9 +144,9 @@ class IssuerSignIn:
         name = claims.get("preferred_username")
         identity = identity_of(granted.token, principal, self._viewer_of)
         shown = str(name)[:64] if name else identity.name
-        return Arrived(replace(identity, name=shown), granted.id_token, way.next)
+        return CompletedSignIn(replace(identity, name=shown), granted.id_token, way.next)
 
-    def way_out(self, identity: Identity, id_token: str, back: str) -> str:
+    def logout_url(self, identity: Identity, id_token: str, back: str) -> str:
         """Return the provider's sign-out URL for this user, or "" if there is none."""
         known = self._issuers.get(identity.issuer)
         offer = None if known is None else known.offer
@@ -157,7 +157,7 @@ class IssuerSignIn:
             offer.sign_out, asked | ({"id_token_hint": id_token} if id_token else {})
         )
 
-    def _named(self, name: str) -> tuple[FoundKeys, People]:
+    def _named(self, name: str) -> tuple[ProviderKeyCache, LoginSettings]:
         for known in self._issuers.values():
             if known.name == name and known.entry.people is not None:
                 return known, known.entry.people
@@ -166,7 +166,7 @@ class IssuerSignIn:
         )
 
     async def _exchange(
-        self, known: FoundKeys, people: People, way: Way, code: str
+        self, known: ProviderKeyCache, people: LoginSettings, way: PendingSignIn, code: str
     ) -> TokenResponse:
         form = {
             "grant_type": "authorization_code",
@@ -182,16 +182,16 @@ class IssuerSignIn:
                 return await known.issuer.grant(Client(people.client, secret.strip()), form)
         except (OperationalError, OSError) as error:
             log.warning("sign-in failed", issuer=known.name, why=str(error))
-            raise _silent(known.name) from None
+            raise _provider_unavailable(known.name) from None
 
     async def _claims(
-        self, known: FoundKeys, people: People, id_token: str, nonce: str
+        self, known: ProviderKeyCache, people: LoginSettings, id_token: str, nonce: str
     ) -> dict[str, object]:
         """Validate the ID token as OpenID Connect Core 3.1.3.7 requires, and return its claims."""
         try:
             claims = claims_in(id_token, known.keys)
         except UnknownKey:
-            await known.look_again()
+            await known.refresh_and_wait()
             claims = claims_in(id_token, known.keys)
         audience, expires_s = claims.get("aud"), claims.get("exp")
         ours = (audience if isinstance(audience, list) else [audience]) == [people.client]
@@ -214,11 +214,11 @@ class IssuerSignIn:
             )
         return claims
 
-    async def _principal(self, known: FoundKeys, token: str) -> Principal:
+    async def _principal(self, known: ProviderKeyCache, token: str) -> Principal:
         try:
             return self._tokens.principal(token)
         except UnknownKey:
-            await known.look_again()
+            await known.refresh_and_wait()
             return self._tokens.principal(token)
 
 
@@ -230,7 +230,7 @@ def _refused(sentence: str) -> Refused:
     return Refused(RejectReason.UNAUTHENTICATED, sentence)
 
 
-def _silent(name: str) -> Refused:
+def _provider_unavailable(name: str) -> Refused:
     return Refused(
         RejectReason.NOT_READY,
         f"{name} is not responding correctly. Try again in a minute, or sign in with a token.",

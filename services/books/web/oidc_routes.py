@@ -9,14 +9,14 @@ so that the next request is same-site and includes the session cookie.
 from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.web.login import begin_session, inside, sign_in_form
-from tallystick.services.books.web.oidc_login import WAY_MS, Way
+from tallystick.services.books.web.login import begin_session, safe_redirect_path, sign_in_form
+from tallystick.services.books.web.oidc_login import SIGN_IN_TIMEOUT_MS, PendingSignIn
 from tallystick.services.books.web.request_context import SHARED
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,
-    OUT,
-    WAY,
+    ID_TOKEN_COOKIE,
+    SIGN_IN_STATE_COOKIE,
     drop_cookie,
     set_cookie,
 )
@@ -25,7 +25,7 @@ from tallystick.services.books.web.sessions import (
 async def begin(request: web.Request) -> web.Response:
     """Redirect to the chosen identity provider, or show the sign-in form with an error."""
     pages = request.app[SHARED]
-    next_ = inside(request.query.get("next", "/"))
+    next_ = safe_redirect_path(request.query.get("next", "/"))
     if pages.issuers is None:
         raise web.HTTPNotFound
     back = f"https://{request.host}/sign-in/back"
@@ -34,19 +34,23 @@ async def begin(request: web.Request) -> web.Response:
     except Refused as refused:
         return sign_in_form(request, next_, refused.detail)
     response = web.Response(status=303, headers={hdrs.LOCATION: address})
-    sealed = pages.sessions.sealed_as(WAY, way)
-    set_cookie(response, WAY, sealed, WAY_MS // 1000, follows_links=True)
+    sealed = pages.sessions.encrypt_cookie(SIGN_IN_STATE_COOKIE, way)
+    set_cookie(
+        response, SIGN_IN_STATE_COOKIE, sealed, SIGN_IN_TIMEOUT_MS // 1000, follows_links=True
+    )
     return response
 
 
-async def arrive(request: web.Request) -> web.Response:
+async def oidc_callback(request: web.Request) -> web.Response:
     """Handle the identity provider's callback. Start a session and continue to the requested page,
     or show the sign-in form with an error.
     """
     pages = request.app[SHARED]
     if pages.issuers is None:
         raise web.HTTPNotFound
-    way = pages.sessions.opened_as(WAY, request.cookies.get(WAY, ""), Way)
+    way = pages.sessions.decrypt_cookie(
+        SIGN_IN_STATE_COOKIE, request.cookies.get(SIGN_IN_STATE_COOKIE, ""), PendingSignIn
+    )
     if way is not None and pages.now_ms() >= way.ends_ms:
         way = None
     try:
@@ -57,12 +61,12 @@ async def arrive(request: web.Request) -> web.Response:
         taken = begin_session(response, pages, arrived.identity)
     except Refused as refused:
         response = sign_in_form(request, "/" if way is None else way.next, refused.detail)
-        drop_cookie(response, WAY)
+        drop_cookie(response, SIGN_IN_STATE_COOKIE)
         return response
-    drop_cookie(response, WAY)
-    out = pages.sessions.sealed_as(OUT, arrived.id_token)
+    drop_cookie(response, SIGN_IN_STATE_COOKIE)
+    out = pages.sessions.encrypt_cookie(ID_TOKEN_COOKIE, arrived.id_token)
     if len(out) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - taken):
-        set_cookie(response, OUT, out)
+        set_cookie(response, ID_TOKEN_COOKIE, out)
     else:  # without the ID token, the provider asks the user to confirm sign-out
-        drop_cookie(response, OUT)
+        drop_cookie(response, ID_TOKEN_COOKIE)
     return response

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import LIMIT_MAX, Wanted, payments
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, payments
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import folded
@@ -27,8 +27,8 @@ _ENDS: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))?")
 """Matches an abbreviated id such as `c24cb4…65b5` after normalization, or just its prefix."""
 
 
-def with_fragment(
-    look: Look, viewer: Viewer, text: str, before: Place | None, most: int
+def search_partial_matches(
+    look: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, most: int
 ) -> tuple[tuple[KnownPayment, ...], Place | None]:
     """Return up to `most` payments that contain `text`, and the position at which the scan stopped
     (None if it covered all payments).
@@ -38,7 +38,7 @@ def with_fragment(
         return (), None
     fits, found = _matcher(sought), list[KnownPayment]()
     for _ in range(PAGES):
-        page = payments(look, viewer, Wanted(before=before, limit=LIMIT_MAX))
+        page = payments(look, viewer, PaymentQuery(before=before, limit=LIMIT_MAX))
         found += filter(fits, page.lines)
         if len(found) > most:
             return tuple(found[:most]), found[most - 1].place

@@ -1,7 +1,7 @@
 """Payee directory page: search, add, import and remove payees, and see who changed each entry and
 when.
 
-Users who may pay for the bank can change the directory (`form_said`); the bank's other users can
+Users who may pay for the bank can change the directory (`read_submit_form`); the bank's other users can
 only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
 """
 
@@ -13,25 +13,25 @@ from aiohttp import web
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import payee_directory
-from tallystick.services.books.payee_directory import Known
-from tallystick.services.books.web.browser_signatures import form_said
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.payee_directory import DirectoryPayee
+from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.sessions import FORM
-from tallystick.services.personal_data.payee_directory import Added
+from tallystick.services.personal_data.payee_directory import AddPayeesResult
 from tallystick.wallet.core.payee_file import FIELDS, parse_payees
 
 ROWS: Final = 100
 FAULTS_SHOWN: Final = 20
 
 
-async def listed(visit: Visit) -> web.StreamResponse:
+async def listed(visit: PageRequest) -> web.StreamResponse:
     """Render the payee directory, newest first. With `ended`, include replaced and removed
     entries.
     """
     return await _page(visit)
 
 
-async def find(visit: Visit) -> web.StreamResponse:
+async def find(visit: PageRequest) -> web.StreamResponse:
     """Search the payee directory by name, IBAN or account number."""
     found = await visit.request.post()
     mark, text = str(found.get("mark", "")), str(found.get("text", "")).strip()
@@ -39,28 +39,28 @@ async def find(visit: Visit) -> web.StreamResponse:
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if not text:
         return await _page(visit)
-    (meant,) = await visit.ask(payee_directory.meant, [text])
+    (meant,) = await visit.ask(payee_directory.match_payees, [text])
     said = f"{text} {meant.fault}." if meant.fault and not meant.payees else ""
     return await _page(visit, text=text, found=meant.payees, faults=[said] if said else [])
 
 
-async def add(visit: Visit) -> web.StreamResponse:
+async def add(visit: PageRequest) -> web.StreamResponse:
     """Add the payee entered in the form."""
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     typed = {name: said.get(name, "") for name in FIELDS}
     done = await _put(visit, [typed], said)
     faults = [f"{_LABELS[each.field]}: {each.sentence}." for each in done.wrong]
     return await _page(visit, typed=typed if faults else {}, faults=faults, done=done)
 
 
-async def take_file(visit: Visit) -> web.StreamResponse:
+async def import_payee_file(visit: PageRequest) -> web.StreamResponse:
     """Import the payees from an uploaded file. If any row is invalid, import none."""
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     file = (await visit.request.post()).get("file")
     content = file.file.read() if isinstance(file, web.FileField) else b""
     payees = parse_payees(content, said.get("encoding", ""))
     faults = [str(fault) for fault in payees.faults]
-    done = Added()
+    done = AddPayeesResult()
     if not faults and payees.lines:
         done = await _put(visit, [line.texts for line in payees.lines], said)
         lines = payees.lines
@@ -73,9 +73,9 @@ async def take_file(visit: Visit) -> web.StreamResponse:
     return await _page(visit, faults=faults, done=done, warnings=payees.warnings)
 
 
-async def remove(visit: Visit) -> web.StreamResponse:
+async def remove(visit: PageRequest) -> web.StreamResponse:
     """Remove a payee from the directory. Past payments still show the payee's name."""
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     id_ = said.get("id", "")
     if len(id_) != 32 or not set(id_) <= set("0123456789abcdef"):
         raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
@@ -99,7 +99,9 @@ _LABELS: Final = {
 }
 
 
-async def _put(visit: Visit, typed: Sequence[Mapping[str, str]], said: dict[str, str]) -> Added:
+async def _put(
+    visit: PageRequest, typed: Sequence[Mapping[str, str]], said: dict[str, str]
+) -> AddPayeesResult:
     books, viewer = visit.pages.books, visit.viewer
     return await payee_directory.put(
         books,
@@ -112,13 +114,13 @@ async def _put(visit: Visit, typed: Sequence[Mapping[str, str]], said: dict[str,
 
 
 async def _page(
-    visit: Visit,
+    visit: PageRequest,
     *,
     text: str = "",
-    found: Sequence[Known] | None = None,
+    found: Sequence[DirectoryPayee] | None = None,
     typed: dict[str, str] | None = None,
     faults: Sequence[str] = (),
-    done: Added | None = None,
+    done: AddPayeesResult | None = None,
     removed: bool = False,
     warnings: Sequence[str] = (),
 ) -> web.Response:

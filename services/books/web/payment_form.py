@@ -26,17 +26,25 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.payee_directory import one_meant
+from tallystick.services.books.payee_directory import resolve_payee
 from tallystick.services.books.queries import accounts_of, asset_codes
-from tallystick.services.books.queries.name_lookup import own_account
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.view_models import AsOf, KnownAccount, KnownPayment, Party
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.amount_input import amount_typed
-from tallystick.services.books.web.browser_signatures import form_said, shown, signed_by_wallet
-from tallystick.services.books.web.duplicate_check import made_under, next_attempt, page_of
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import (
+    json_safe_typed_data,
+    read_submit_form,
+    signed_by_wallet,
+)
+from tallystick.services.books.web.duplicate_check import (
+    next_attempt,
+    payment_page_url,
+    payment_with_key,
+)
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.payee_credential import Badge
@@ -57,7 +65,7 @@ _FORM: Final = Tag(b"tallystick/payment-form")
 log = structlog.get_logger("tallystick.books.pages")
 
 
-class Paying(Protocol):
+class TransactionSubmitter(Protocol):
     """Interface through which the web pages submit transactions to the nodes and query them."""
 
     async def send(self, signed: Signed, token: str) -> Outcome:
@@ -77,11 +85,11 @@ class Paying(Protocol):
         ...
 
 
-PAYING: Final[web.AppKey[Paying]] = web.AppKey("paying", Paying)
+PAYING: Final[web.AppKey[TransactionSubmitter]] = web.AppKey("paying", TransactionSubmitter)
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class PaymentFormInput:
     """The values entered in the payment form."""
 
     payer: str = ""
@@ -94,61 +102,63 @@ class Wish:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class FormError:
     """An error shown above the payment form."""
 
     title: str
     sentence: str
 
 
-NOTHING_LEFT: Final = "No payment was made by this attempt."
+NOT_PAID_TITLE: Final = "No payment was made by this attempt."
 """Error title for a payment that was never submitted or has expired."""
-NOT_TAKEN: Final = "The network did not accept this payment."
+NOT_ACCEPTED_TITLE: Final = "The network did not accept this payment."
 """Error title for a payment that was submitted. The form keeps its idempotency key, so a retry
 cannot pay twice.
 """
 
 
-async def form(visit: Visit) -> web.StreamResponse:
+async def form(visit: PageRequest) -> web.StreamResponse:
     """Render the payment form."""
-    return await _form(visit, Wish(payee=visit.field("payee"), amount=visit.field("amount")))
+    return await _form(
+        visit, PaymentFormInput(payee=visit.field("payee"), amount=visit.field("amount"))
+    )
 
 
-async def prepare(visit: Visit) -> web.StreamResponse:
+async def prepare(visit: PageRequest) -> web.StreamResponse:
     """Validate the payment form and render the signing page.
 
     Redirect to the existing payment if this is a duplicate. Show the form again if a field is
     invalid.
     """
-    said = await form_said(visit)
-    wish = Wish(*(said.get(name, "").strip() for name in Wish.__slots__))
+    said = await read_submit_form(visit)
+    wish = PaymentFormInput(*(said.get(name, "").strip() for name in PaymentFormInput.__slots__))
     genesis = visit.pages.books.genesis
     terms = Terms.of(genesis).with_assets(await visit.ask(asset_codes))
     try:
-        payee = await visit.ask(one_meant, wish.payee) if wish.payee else None
+        payee = await visit.ask(resolve_payee, wish.payee) if wish.payee else None
         if payee is not None:
             wish = replace(wish, payee=payee.account.hex())
         transfer = _transfer(terms, wish, visit.now_ms)
-        id_, made = await visit.ask(_made_before, transfer, wish)
+        id_, made = await visit.ask(_find_duplicate, transfer, wish)
     except Refused as refused:
-        return await _form(visit, wish, Fault(NOTHING_LEFT, refused.detail), 400)
+        return await _form(visit, wish, FormError(NOT_PAID_TITLE, refused.detail), 400)
     if made is not None:
-        return seen_before(made.place)
+        return redirect_to_duplicate(made.place)
     if holds_card_number(wish.id):
         sentence = fault_of(wish.id, "a reference")
-        return await _form(visit, replace(wish, id=""), Fault(NOTHING_LEFT, sentence), 400)
+        return await _form(visit, replace(wish, id=""), FormError(NOT_PAID_TITLE, sentence), 400)
     return sign_page(visit, terms, wish, structs.replace(transfer, id=id_), payee=payee)
 
 
-def seen_before(place: Place) -> web.Response:
+def redirect_to_duplicate(place: Place) -> web.Response:
     """Redirect to an existing payment's page, which then shows a duplicate notice."""
-    return web.Response(status=303, headers={hdrs.LOCATION: page_of(place, before=True)})
+    return web.Response(status=303, headers={hdrs.LOCATION: payment_page_url(place, before=True)})
 
 
 def sign_page(
-    visit: Visit,
+    visit: PageRequest,
     terms: Terms,
-    wish: Wish,
+    wish: PaymentFormInput,
     transfer: Transfer,
     asked: object | None = None,
     payee: Party | None = None,
@@ -167,27 +177,29 @@ def sign_page(
         payee=payee,
         amount=terms.text(transfer.amount_minor, transfer.asset),
         transaction=encode(transfer).hex(),
-        typed=json.encode(shown(typed_data(domain, transfer))).decode(),
+        typed=json.encode(json_safe_typed_data(typed_data(domain, transfer))).decode(),
         chain=hex(domain.chain),
         until_ms=transfer.valid_until_ms,
         id=transfer.id.hex(),
     )
 
 
-async def send(visit: Visit) -> web.StreamResponse:
+async def send(visit: PageRequest) -> web.StreamResponse:
     """Submit the signed payment and redirect to its page once it has a receipt.
 
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
         transfer, signed = signed_by_wallet(said, Transfer, Digester(domain))
     except Refused as refused:
-        return await _once_more(visit, Wish(), said, Fault(NOTHING_LEFT, refused.detail))
+        return await _render_retry(
+            visit, PaymentFormInput(), said, FormError(NOT_PAID_TITLE, refused.detail)
+        )
     terms = Terms.of(genesis)
-    wish = Wish(
+    wish = PaymentFormInput(
         payer=transfer.account.hex(),
         payee=transfer.creditor.hex(),
         amount=terms.text(transfer.amount_minor, transfer.asset),
@@ -198,57 +210,61 @@ async def send(visit: Visit) -> web.StreamResponse:
     try:
         outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
     except OutcomeUnknown as unknown:
-        return _open(visit, wish, transfer, said, unknown.sentence)
+        return _render_outcome_unknown(visit, wish, transfer, said, unknown.sentence)
     except WalletError as error:
         if "again" in said:  # the first submission may have been accepted
-            return _open(visit, wish, transfer, said, error.sentence)
+            return _render_outcome_unknown(visit, wish, transfer, said, error.sentence)
         hint = "" if error.reference is None else error.hint
-        return await _once_more(
-            visit, wish, said, Fault(NOT_TAKEN, f"{error.sentence} {hint}".strip())
+        return await _render_retry(
+            visit, wish, said, FormError(NOT_ACCEPTED_TITLE, f"{error.sentence} {hint}".strip())
         )
     except Exception:  # the payment may have been sent despite the error
         log.exception("unexpected error while submitting a payment")
-        return _open(
+        return _render_outcome_unknown(
             visit, wish, transfer, said, "An internal error occurred; see the books service's log."
         )
     receipt = getattr(outcome, "receipt", None)
     if receipt is None:
         if isinstance(outcome, Expired):
-            return await _once_more(visit, wish, said, Fault(NOTHING_LEFT, _EXPIRED))
-        return _open(visit, wish, transfer, said, str(outcome))
+            return await _render_retry(visit, wish, said, FormError(NOT_PAID_TITLE, _EXPIRED))
+        return _render_outcome_unknown(visit, wish, transfer, said, str(outcome))
     place = Place(receipt.outcome.height, receipt.outcome.index)
     repeated = getattr(outcome, "settled_before", False) or getattr(
         outcome, "rejected_before", False
     )
     # "Check again" is not a duplicate payment
-    page = page_of(place, before=repeated and "again" not in said)
+    page = payment_page_url(place, before=repeated and "again" not in said)
     return web.Response(status=303, headers={hdrs.LOCATION: page})
 
 
-async def _note_reference(visit: Visit, transfer: Transfer, reference: str) -> None:
+async def _note_reference(visit: PageRequest, transfer: Transfer, reference: str) -> None:
     """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
     failure does not block the payment.
     """
     if not is_reference(reference) or id_of(reference) != transfer.id:
         return
     try:
-        await visit.ask(own_account, transfer.account)
+        await visit.ask(require_readable_account, transfer.account)
         named = [((bytes(transfer.account), bytes(transfer.id)), reference)]
         books = visit.pages.books
-        await books.database.keep(payment_references.note, books.keys, named, visit.now_ms)
+        await books.database.keep(
+            payment_references.store_references, books.keys, named, visit.now_ms
+        )
     except (Refused, OperationalError) as error:
         log.warning("could not save the payment reference", why=str(error))
 
 
-_OTHER: Final = "This reference is already used by payment {}. Enter a different reference."
+_REFERENCE_IN_USE: Final = (
+    "This reference is already used by payment {}. Enter a different reference."
+)
 _EXPIRED: Final = (
     "The payment expired before the network accepted it and can no longer settle. You can safely "
     "pay again."
 )
 
 
-def _open(
-    visit: Visit, wish: Wish, transfer: Transfer, said: dict[str, str], why: str
+def _render_outcome_unknown(
+    visit: PageRequest, wish: PaymentFormInput, transfer: Transfer, said: dict[str, str], why: str
 ) -> web.Response:
     """Render the page for a payment whose outcome is unknown, with a button to check again."""
     return visit.page(
@@ -264,7 +280,9 @@ def _open(
     )
 
 
-async def _once_more(visit: Visit, wish: Wish, said: dict[str, str], fault: Fault) -> web.Response:
+async def _render_retry(
+    visit: PageRequest, wish: PaymentFormInput, said: dict[str, str], fault: FormError
+) -> web.Response:
     """Render the retry page after a failure. A payment request is retried as a request, because a
     plain payment would not identify the payee's order.
     """
@@ -281,9 +299,9 @@ async def _once_more(visit: Visit, wish: Wish, said: dict[str, str], fault: Faul
 
 
 async def _form(
-    visit: Visit, wish: Wish, fault: Fault | None = None, status: int = 200
+    visit: PageRequest, wish: PaymentFormInput, fault: FormError | None = None, status: int = 200
 ) -> web.Response:
-    as_of, accounts, assets = await visit.ask(offered)
+    as_of, accounts, assets = await visit.ask(payment_form_options)
     return visit.page(
         "pay.html",
         as_of,
@@ -296,7 +314,9 @@ async def _form(
     )
 
 
-def offered(look: Look, viewer: Viewer) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
+def payment_form_options(
+    look: ReadSnapshot, viewer: Viewer
+) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
     """Return the accounts and assets to offer in the payment form. With more than `OFFERED_MAX`
     accounts, return only the first, as the default for a text field.
     """
@@ -304,7 +324,7 @@ def offered(look: Look, viewer: Viewer) -> tuple[AsOf, tuple[KnownAccount, ...],
     return look.as_of, accounts[:1] if len(accounts) > OFFERED_MAX else accounts, asset_codes(look)
 
 
-def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:
+def _transfer(terms: Terms, wish: PaymentFormInput, now_ms: int) -> Transfer:
     """Build the unsigned transfer from the form. Raise `Refused` if a field is invalid."""
     if not wish.payer or not wish.payee:
         raise Refused(RejectReason.BAD_FIELD, "Enter both the payer and the payee.")
@@ -313,7 +333,7 @@ def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:
         terms,
         account=parse_account(wish.payer),
         creditor=parse_account(wish.payee),
-        amount=amount_typed(wish.amount, asset, terms.decimals(asset)),
+        amount=normalize_typed_amount(wish.amount, asset, terms.decimals(asset)),
         asset=asset,
         id=id_of(wish.id) if wish.id else PaymentId(token_bytes(32)),
         now_ms=now_ms,
@@ -321,8 +341,8 @@ def _transfer(terms: Terms, wish: Wish, now_ms: int) -> Transfer:
     )
 
 
-def _made_before(
-    look: Look, viewer: Viewer, transfer: Transfer, wish: Wish
+def _find_duplicate(
+    look: ReadSnapshot, viewer: Viewer, transfer: Transfer, wish: PaymentFormInput
 ) -> tuple[PaymentId, KnownPayment | None]:
     """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
     `Refused` if a different payment has used the reference.
@@ -330,9 +350,9 @@ def _made_before(
     payer = AccountId(transfer.account)
     if not wish.id:
         return next_attempt(look, viewer, payer, _ids_of_form(transfer, wish.occasion))
-    made = made_under(look, viewer, payer, transfer.id)
+    made = payment_with_key(look, viewer, payer, transfer.id)
     if made is not None and not _is_same(made, transfer):
-        raise Refused(RejectReason.ID_TAKEN, _OTHER.format(made.place))
+        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(made.place))
     return transfer.id, made
 
 

@@ -20,21 +20,21 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries import asset_codes
-from tallystick.services.books.web.amount_input import amount_typed
-from tallystick.services.books.web.browser_signatures import form_said
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.duplicate_check import next_attempt
 from tallystick.services.books.web.payment_form import (
     ATTEMPTS_MAX,
-    NOTHING_LEFT,
+    NOT_PAID_TITLE,
     PAYING,
     VALID_MS,
-    Fault,
-    Wish,
-    offered,
-    seen_before,
+    FormError,
+    PaymentFormInput,
+    payment_form_options,
+    redirect_to_duplicate,
     sign_page,
 )
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.payee_credential import Badge, check_badge
 from tallystick.wallet.core.payment_request import (
@@ -52,7 +52,7 @@ DAY_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class DisplayedRequest:
     """A payment request prepared for display."""
 
     request: PaymentRequest
@@ -61,17 +61,17 @@ class Asked:
     """The formatted amount, or "" if the payer chooses it."""
 
 
-async def show(visit: Visit) -> web.StreamResponse:
+async def show(visit: PageRequest) -> web.StreamResponse:
     """Render a payment request, with a form for choosing the account to pay from."""
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     return await _shown(visit, said.get("request", ""))
 
 
-async def prepare(visit: Visit) -> web.StreamResponse:
+async def prepare(visit: PageRequest) -> web.StreamResponse:
     """Render the signing page for a payment request, or redirect to the payment if it was already
     made.
     """
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     text, payer = said.get("request", ""), said.get("payer", "").strip()
     try:
         terms = Terms.of(visit.pages.books.genesis).with_assets(await visit.ask(asset_codes))
@@ -84,7 +84,7 @@ async def prepare(visit: Visit) -> web.StreamResponse:
         ids = (request.attempt(account, number, named) for number in range(ATTEMPTS_MAX))
         id_, made = await visit.ask(next_attempt, account, ids)
         if made is not None:
-            return seen_before(made.place)
+            return redirect_to_duplicate(made.place)
         await _confirm(visit, request)
         if visit.now_ms >= request.until_ms:
             raise Refused(RejectReason.SETTLE_BY_PASSED, ENDED)
@@ -105,18 +105,18 @@ async def prepare(visit: Visit) -> web.StreamResponse:
         return await _shown(
             visit, text, getattr(refused, "detail", "The form data is invalid."), payer
         )
-    wish = Wish(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
+    wish = PaymentFormInput(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
     return sign_page(visit, terms, wish, transfer, asked)
 
 
 def _amount(terms: Terms, said: dict[str, str], asset: str) -> str | None:
     """Return the form's amount normalized to the format `1250.75`, or None if it is blank."""
     typed = said.get("amount", "").strip()
-    return amount_typed(typed, asset, terms.decimals(asset)) if typed else None
+    return normalize_typed_amount(typed, asset, terms.decimals(asset)) if typed else None
 
 
-async def _shown(visit: Visit, text: str, fault: str = "", payer: str = "") -> web.Response:
-    as_of, accounts, assets = await visit.ask(offered)
+async def _shown(visit: PageRequest, text: str, fault: str = "", payer: str = "") -> web.Response:
+    as_of, accounts, assets = await visit.ask(payment_form_options)
     asked = None
     if text:
         try:
@@ -133,11 +133,11 @@ async def _shown(visit: Visit, text: str, fault: str = "", payer: str = "") -> w
         accounts=accounts,
         payer=payer,
         occasion=token_bytes(32).hex(),
-        fault=Fault(NOTHING_LEFT, fault) if fault else None,
+        fault=FormError(NOT_PAID_TITLE, fault) if fault else None,
     )
 
 
-def _read(visit: Visit, terms: Terms, text: str) -> Asked:
+def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
     """Parse a payment request, or raise `Refused`. Call `_confirm` before showing or signing any of
     it.
     """
@@ -145,10 +145,10 @@ def _read(visit: Visit, terms: Terms, text: str) -> Asked:
     request = PaymentRequest.read(text)
     bank = check_request(request, genesis, terms.chain, visit.now_ms).name
     minor = request.amount_minor
-    return Asked(request, bank, terms.text(minor, request.asset) if minor else "")
+    return DisplayedRequest(request, bank, terms.text(minor, request.asset) if minor else "")
 
 
-async def _confirm(visit: Visit, request: PaymentRequest) -> None:
+async def _confirm(visit: PageRequest, request: PaymentRequest) -> None:
     """Raise `Refused` unless the payee credential is signed with the current keys of the payee's
     bank.
     """
@@ -159,27 +159,31 @@ async def _confirm(visit: Visit, request: PaymentRequest) -> None:
         raise Refused(RejectReason.NOT_READY, detail) from None
 
 
-async def ask_form(visit: Visit) -> web.StreamResponse:
+async def new_request_form(visit: PageRequest) -> web.StreamResponse:
     """Render the form for creating a payment request."""
-    return await _ask_page(visit, {})
+    return await _render_request_form(visit, {})
 
 
-async def make(visit: Visit) -> web.StreamResponse:
+async def make(visit: PageRequest) -> web.StreamResponse:
     """Create a payment request and show it as text, a link and a QR code. The request is not
     stored.
     """
-    said = await form_said(visit)
+    said = await read_submit_form(visit)
     try:
-        made = _made(visit, await visit.ask(asset_codes), said)
+        made = _request_from_form(visit, await visit.ask(asset_codes), said)
         with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
             await visit.request.app[PAYING].check_badge(made.badge, visit.identity.token)
     except Refused as refused:
-        return await _ask_page(visit, said, refused.detail)
+        return await _render_request_form(visit, said, refused.detail)
     origin = f"https://{visit.request.host}"
-    return await _ask_page(visit, said, made=made, link=made.link(origin), picture=made.svg(origin))
+    return await _render_request_form(
+        visit, said, made=made, link=made.link(origin), picture=made.svg(origin)
+    )
 
 
-def _made(visit: Visit, assets: tuple[str, ...], said: dict[str, str]) -> PaymentRequest:
+def _request_from_form(
+    visit: PageRequest, assets: tuple[str, ...], said: dict[str, str]
+) -> PaymentRequest:
     genesis = visit.pages.books.genesis
     terms = Terms.of(genesis).with_assets(assets)
     badge = Badge.read(said.get("badge", ""))
@@ -203,10 +207,10 @@ def _made(visit: Visit, assets: tuple[str, ...], said: dict[str, str]) -> Paymen
     )
 
 
-async def _ask_page(
-    visit: Visit, said: dict[str, str], fault: str = "", **made: object
+async def _render_request_form(
+    visit: PageRequest, said: dict[str, str], fault: str = "", **made: object
 ) -> web.Response:
-    as_of, _, assets = await visit.ask(offered)
+    as_of, _, assets = await visit.ask(payment_form_options)
     made = {"made": None} | made
     return visit.page(
         "ask.html", as_of, 400 if fault else 200, said=said, assets=assets, fault=fault, **made

@@ -11,37 +11,37 @@ from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.api.dependencies import ask
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.fraud_views import Notice
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.fraud_views import FraudAlertView
 from tallystick.services.books.queries import (
-    WantedChanges,
+    ChangeQuery,
     allowance,
     asset_codes,
-    decisions,
+    governance_changes_page,
     payment,
     payments,
 )
-from tallystick.services.books.queries.fraud_alerts import notice_of
+from tallystick.services.books.queries.fraud_alerts import fraud_alert_for
 from tallystick.services.books.queries.payee_names import for_people
 from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX, refunds_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import may_have_receipt, receipt_for
 from tallystick.services.books.view_models import AsOf, KnownPayment, SignedChange, Usage
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.duplicate_check import BEFORE
-from tallystick.services.books.web.fraud_alerts import judges
-from tallystick.services.books.web.list_filters import filters_of
-from tallystick.services.books.web.request_context import Visit
-from tallystick.services.books.web.resubmissions import sequel_of
+from tallystick.services.books.web.fraud_alerts import can_record_disposition
+from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.resubmissions import find_resubmission
 
 CHANGE: Final = NUMBER_OF[Change]
 
 
-async def listed(visit: Visit) -> web.StreamResponse:
+async def listed(visit: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
     genesis = visit.pages.books.genesis
     assets = await visit.ask(asset_codes)
-    filters = filters_of(visit.request.query, genesis, visit.pages.zone, assets)
+    filters = parse_list_filters(visit.request.query, genesis, visit.pages.zone, assets)
     page = await visit.ask(payments, filters.wanted)
     return visit.page(
         "payments.html",
@@ -53,9 +53,9 @@ async def listed(visit: Visit) -> web.StreamResponse:
     )
 
 
-async def receipt(visit: Visit) -> web.StreamResponse:
+async def receipt(visit: PageRequest) -> web.StreamResponse:
     """Send a payment's receipt, which can be verified offline, if the user may access it."""
-    place = place_from(visit.request.match_info["place"])
+    place = parse_place(visit.request.match_info["place"])
     found = await visit.ask(_receipt, place)
     name = f'attachment; filename="receipt-{place}.json"'
     return web.Response(
@@ -65,7 +65,7 @@ async def receipt(visit: Visit) -> web.StreamResponse:
     )
 
 
-def _receipt(look: Look, viewer: Viewer, place: Place) -> Receipt:
+def _receipt(look: ReadSnapshot, viewer: Viewer, place: Place) -> Receipt:
     return receipt_for(look, viewer, payment(look, viewer, place))
 
 
@@ -77,30 +77,32 @@ class _Page(NamedTuple):
     changes: tuple[SignedChange, ...]
     refunds: tuple[Place, ...]
     still: Usage | None
-    notice: Notice | None
+    notice: FraudAlertView | None
     sequel: KnownPayment | None
 
 
-async def one(visit: Visit) -> web.StreamResponse:
+async def one(visit: PageRequest) -> web.StreamResponse:
     """Render a payment's outcome, the recommended next step and its details.
 
     After a payment, the redirect passes the receipt's height as `min_height`. Otherwise a lagging
     replica would report that the payment does not exist.
     """
-    place = place_from(visit.request.match_info["place"])
+    place = parse_place(visit.request.match_info["place"])
 
-    def work(look: Look) -> _Page:
+    def work(look: ReadSnapshot) -> _Page:
         found = payment(for_people(look), visit.viewer, place)
-        its = WantedChanges(before=Place(place.height, place.index + 1), limit=1)
-        lines = decisions(look, visit.viewer, its).lines if found.kind == CHANGE else ()
+        its = ChangeQuery(before=Place(place.height, place.index + 1), limit=1)
+        lines = (
+            governance_changes_page(look, visit.viewer, its).lines if found.kind == CHANGE else ()
+        )
         return _Page(
             look.as_of,
             found,
             tuple(each for each in lines if each.place == place),
             refunds_of(look, place),
             _allowance(look, visit.viewer, found),
-            notice_of(look, visit.viewer, found),
-            sequel_of(for_people(look), visit.viewer, found.payer.account, found),
+            fraud_alert_for(look, visit.viewer, found),
+            find_resubmission(for_people(look), visit.viewer, found.payer.account, found),
         )
 
     as_of, found, changes, refunds, still, notice, sequel = await ask(visit.request, work)
@@ -113,7 +115,7 @@ async def one(visit: Visit) -> web.StreamResponse:
         refunds_max=REFUNDS_SHOWN_MAX,
         still=still,
         notice=notice,
-        judges=judges(visit),
+        judges=can_record_disposition(visit),
         sequel=sequel,
         settled=found.status is Status.SETTLED,
         before=BEFORE in visit.request.query,
@@ -123,7 +125,7 @@ async def one(visit: Visit) -> web.StreamResponse:
     )
 
 
-def _allowance(look: Look, viewer: Viewer, found: KnownPayment) -> Usage | None:
+def _allowance(look: ReadSnapshot, viewer: Viewer, found: KnownPayment) -> Usage | None:
     """Return the payer's remaining limit if the payment did not settle and the viewer owns the
     account.
     """

@@ -18,14 +18,14 @@ from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import FRONT
 from tallystick.services.books.queries import as_of
 from tallystick.services.books.queries.payee_names import for_people
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import IssuerSignIn
 from tallystick.services.books.web.sessions import SESSION, Identity, Sessions, drop_cookie
-from tallystick.services.books.web.templating import Rendering
+from tallystick.services.books.web.templating import PageRenderer
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -33,28 +33,28 @@ log = structlog.get_logger("tallystick.books.pages")
 
 
 @dataclass(frozen=True, slots=True)
-class Pages:
+class WebDependencies:
     """Dependencies shared by all page handlers in a process."""
 
     books: Books
     sign_in: SignIn
     sessions: Sessions
-    rendering: Rendering
+    rendering: PageRenderer
     zone: Zone
     now_ms: Callable[[], int]
     issuers: IssuerSignIn | None = None
     """Identity providers offered in addition to token sign-in."""
 
 
-SHARED: Final[web.AppKey[Pages]] = web.AppKey("shared_by_pages", Pages)
+SHARED: Final[web.AppKey[WebDependencies]] = web.AppKey("shared_by_pages", WebDependencies)
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class PageRequest:
     """A page request from a signed-in user."""
 
     request: web.Request
-    pages: Pages
+    pages: WebDependencies
     identity: Identity
     now_ms: int
 
@@ -92,7 +92,7 @@ class Visit:
     async def ask_of(
         self,
         day: Day,
-        work: Callable[Concatenate[Look, Viewer, P], T],
+        work: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> tuple[AsOf, T]:
@@ -100,18 +100,21 @@ class Visit:
         Return the latest indexed block and the result.
         """
 
-        def run(look: Look) -> tuple[AsOf, T]:
+        def run(look: ReadSnapshot) -> tuple[AsOf, T]:
             then = as_of(for_people(look), day.to_ms)
             return look.as_of, work(then, self.viewer, *args, **kwargs)
 
         return await self.pages.books.ask(run)
 
     async def ask(
-        self, work: Callable[Concatenate[Look, Viewer, P], T], *args: P.args, **kwargs: P.kwargs
+        self,
+        work: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
+        *args: P.args,
+        **kwargs: P.kwargs,
     ) -> T:
         """Run `work(look, viewer, …)` on one database snapshot and return its result."""
 
-        def run(look: Look) -> T:
+        def run(look: ReadSnapshot) -> T:
             return work(for_people(look), self.viewer, *args, **kwargs)
 
         return await self.pages.books.ask(run)
@@ -130,11 +133,11 @@ class Visit:
         )
 
 
-PageHandler: TypeAlias = Callable[[Visit], Awaitable[web.StreamResponse]]
+PageHandler: TypeAlias = Callable[[PageRequest], Awaitable[web.StreamResponse]]
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def for_members(handler: PageHandler) -> Handler:
+def require_sign_in(handler: PageHandler) -> Handler:
     """Wrap a page handler so that it requires a session, applies rate limits and renders errors as
     pages.
     """
@@ -145,7 +148,7 @@ def for_members(handler: PageHandler) -> Handler:
         identity = pages.sessions.of(request, now_ms)
         if identity is None or not pages.sign_in.trusts(identity):
             return _to_sign_in(request, pages, now_ms)
-        visit = Visit(request, pages, identity, now_ms)
+        visit = PageRequest(request, pages, identity, now_ms)
         try:
             if (front := request.app.get(FRONT)) is not None:
                 viewer = identity.viewer
@@ -165,7 +168,7 @@ def for_members(handler: PageHandler) -> Handler:
     return answer
 
 
-def _to_sign_in(request: web.Request, pages: Pages, now_ms: int) -> web.Response:
+def _to_sign_in(request: web.Request, pages: WebDependencies, now_ms: int) -> web.Response:
     """Redirect to the sign-in page, which then returns to this URL. For an htmx request, redirect
     the whole page.
     """

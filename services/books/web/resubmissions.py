@@ -9,7 +9,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries import payment
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment, Line
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core.retry_ids import ids_after
@@ -17,15 +17,15 @@ from tallystick.wallet.core.retry_ids import ids_after
 _FAILED = (Status.REJECTED, Status.EXPIRED)
 
 
-def sequel_of(
-    look: Look, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
+def find_resubmission(
+    look: ReadSnapshot, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
 ) -> KnownPayment | None:
     """Return the latest retry of a failed payment from a payment file, or the earlier payment that
     used its id. Return None if the viewer can see neither.
     """
     if failed.status not in _FAILED:
         return None
-    holder = _under(look, viewer, payer, failed.id)
+    holder = _payment_by_id(look, viewer, payer, failed.id)
     if holder is None:
         return None
     if holder.place != failed.place:  # a different payment holds this id
@@ -33,7 +33,7 @@ def sequel_of(
         return holder if is_first else None
     last = None
     for id_ in ids_after(failed.reference or failed.id.hex(), PaymentId(failed.id)):
-        later = _under(look, viewer, payer, id_)
+        later = _payment_by_id(look, viewer, payer, id_)
         if later is None or later.place < failed.place:
             break
         last = later
@@ -42,7 +42,9 @@ def sequel_of(
     return last
 
 
-def _under(look: Look, viewer: Viewer, payer: bytes, id_: bytes) -> KnownPayment | None:
+def _payment_by_id(
+    look: ReadSnapshot, viewer: Viewer, payer: bytes, id_: bytes
+) -> KnownPayment | None:
     try:
         found = payment(look, viewer, (payer, id_))
     except Refused:

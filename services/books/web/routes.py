@@ -34,31 +34,31 @@ from tallystick.services.books.web import (
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import IssuerSignIn
-from tallystick.services.books.web.payment_form import Paying
+from tallystick.services.books.web.payment_form import TransactionSubmitter
 from tallystick.services.books.web.request_context import (
     SHARED,
     Handler,
     PageHandler,
-    Pages,
-    Visit,
-    for_members,
+    PageRequest,
+    WebDependencies,
     problem,
+    require_sign_in,
 )
 from tallystick.services.books.web.sessions import Sessions
-from tallystick.services.books.web.templating import HEADERS, Rendering
+from tallystick.services.books.web.templating import HEADERS, PageRenderer
 
 
-async def first_screen(visit: Visit) -> web.StreamResponse:
+async def home_page(visit: PageRequest) -> web.StreamResponse:
     """Render the home page: supervision for a supervisor, treasury for everyone else."""
     if visit.viewer.everything:
         return await supervision.overview(visit)
     return await treasury.overview(visit)
 
 
-_MEMBERS: Final[tuple[tuple[str, PageHandler], ...]] = (
-    ("/", first_screen),
+_AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
+    ("/", home_page),
     ("/compliance", compliance.worklist),
-    ("/waiting/{digest}", hold_review.shown_case),
+    ("/waiting/{digest}", hold_review.show_case),
     ("/rules", limits_and_roles.in_force),
     ("/rules/file", downloads.changes_file),
     ("/payments", payments.listed),
@@ -90,7 +90,7 @@ def add_pages(
     secret: bytes,
     time_zone: str = "UTC",
     now_ms: Callable[[], int] = unix_ms,
-    pays: Paying | None = None,
+    pays: TransactionSubmitter | None = None,
     issuers: IssuerSignIn | None = None,
 ) -> None:
     """Register all web pages on `app`.
@@ -102,42 +102,42 @@ def add_pages(
         issuers: Identity providers to offer in addition to token sign-in.
     """
     sessions, zone = Sessions(secret), Zone(zone_of(time_zone))
-    rendering = Rendering(books.genesis, zone, sessions)
-    app[SHARED] = Pages(books, sign_in, sessions, rendering, zone, now_ms, issuers)
+    rendering = PageRenderer(books.genesis, zone, sessions)
+    app[SHARED] = WebDependencies(books, sign_in, sessions, rendering, zone, now_ms, issuers)
     routes: list[tuple[str, str, Handler]] = [
-        (hdrs.METH_GET, path, for_members(handler)) for path, handler in _MEMBERS
+        (hdrs.METH_GET, path, require_sign_in(handler)) for path, handler in _AUTHENTICATED_PAGES
     ]
     wish = "/accounts/{account}/statement/proofs"
     routes += [
-        (hdrs.METH_POST, wish, for_members(statement_proofs.wished)),
-        (hdrs.METH_POST, "/payments/{place}/verdict", for_members(fraud_alerts.judge)),
-        (hdrs.METH_POST, "/payees", for_members(payees.add)),
-        (hdrs.METH_POST, "/payees/find", for_members(payees.find)),
-        (hdrs.METH_POST, "/payees/file", for_members(payees.take_file)),
-        (hdrs.METH_POST, "/payees/remove", for_members(payees.remove)),
+        (hdrs.METH_POST, wish, require_sign_in(statement_proofs.request_proofs)),
+        (hdrs.METH_POST, "/payments/{place}/verdict", require_sign_in(fraud_alerts.judge)),
+        (hdrs.METH_POST, "/payees", require_sign_in(payees.add)),
+        (hdrs.METH_POST, "/payees/find", require_sign_in(payees.find)),
+        (hdrs.METH_POST, "/payees/file", require_sign_in(payees.import_payee_file)),
+        (hdrs.METH_POST, "/payees/remove", require_sign_in(payees.remove)),
     ]
     if pays is not None:
         app[payment_form.PAYING] = pays
         routes += [
-            (hdrs.METH_GET, "/pay", for_members(payment_form.form)),
-            (hdrs.METH_POST, "/pay", for_members(payment_form.prepare)),
-            (hdrs.METH_GET, "/pay/send", for_members(payment_form.form)),
-            (hdrs.METH_POST, "/pay/send", for_members(payment_form.send)),
-            (hdrs.METH_POST, "/waiting/{digest}", for_members(hold_review.prepare)),
-            (hdrs.METH_GET, "/waiting/{digest}/send", for_members(hold_review.shown_case)),
-            (hdrs.METH_POST, "/waiting/{digest}/send", for_members(hold_review.send)),
-            (hdrs.METH_GET, "/pay/request", for_members(payment_form.form)),
-            (hdrs.METH_POST, "/pay/request", for_members(payment_requests.show)),
-            (hdrs.METH_GET, "/pay/request/sign", for_members(payment_form.form)),
-            (hdrs.METH_POST, "/pay/request/sign", for_members(payment_requests.prepare)),
-            (hdrs.METH_GET, "/ask", for_members(payment_requests.ask_form)),
-            (hdrs.METH_POST, "/ask", for_members(payment_requests.make)),
+            (hdrs.METH_GET, "/pay", require_sign_in(payment_form.form)),
+            (hdrs.METH_POST, "/pay", require_sign_in(payment_form.prepare)),
+            (hdrs.METH_GET, "/pay/send", require_sign_in(payment_form.form)),
+            (hdrs.METH_POST, "/pay/send", require_sign_in(payment_form.send)),
+            (hdrs.METH_POST, "/waiting/{digest}", require_sign_in(hold_review.prepare)),
+            (hdrs.METH_GET, "/waiting/{digest}/send", require_sign_in(hold_review.show_case)),
+            (hdrs.METH_POST, "/waiting/{digest}/send", require_sign_in(hold_review.send)),
+            (hdrs.METH_GET, "/pay/request", require_sign_in(payment_form.form)),
+            (hdrs.METH_POST, "/pay/request", require_sign_in(payment_requests.show)),
+            (hdrs.METH_GET, "/pay/request/sign", require_sign_in(payment_form.form)),
+            (hdrs.METH_POST, "/pay/request/sign", require_sign_in(payment_requests.prepare)),
+            (hdrs.METH_GET, "/ask", require_sign_in(payment_requests.new_request_form)),
+            (hdrs.METH_POST, "/ask", require_sign_in(payment_requests.make)),
         ]
     routes += [
         (hdrs.METH_GET, "/sign-in", login.sign_in_page),
         (hdrs.METH_POST, "/sign-in", login.sign_in),
         (hdrs.METH_GET, "/sign-in/with/{name}", oidc_routes.begin),
-        (hdrs.METH_GET, "/sign-in/back", oidc_routes.arrive),
+        (hdrs.METH_GET, "/sign-in/back", oidc_routes.oidc_callback),
         (hdrs.METH_POST, "/sign-out", login.sign_out),
         (hdrs.METH_GET, "/static/{name}", rendering.statics.answer),
     ]

@@ -17,17 +17,17 @@ from aiohttp import hdrs, web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import decimals_of
-from tallystick.services.books.cursor import Place, place_from
-from tallystick.services.books.queries import Wanted, asset_codes, payments
-from tallystick.services.books.queries.payee_names import accounts_named
+from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries import PaymentQuery, asset_codes, payments
+from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.periods import time_of
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, KnownPayment
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.amount_input import amounts_meant
-from tallystick.services.books.web.formatting import Day, on_day
-from tallystick.services.books.web.partial_search import with_fragment
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.amount_input import possible_amounts
+from tallystick.services.books.web.formatting import Day, format_long_date
+from tallystick.services.books.web.partial_search import search_partial_matches
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.reformatted_ids import former_spellings
 
 ROWS: Final = 20
@@ -41,7 +41,7 @@ _QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”�
 
 
 @dataclass(frozen=True, slots=True)
-class Find:
+class SearchResultGroup:
     """The payments that match one interpretation of the search text."""
 
     title: str
@@ -50,11 +50,11 @@ class Find:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SearchResults:
     """The results for all interpretations of a search text."""
 
     as_of: AsOf
-    finds: tuple[Find, ...]
+    finds: tuple[SearchResultGroup, ...]
     searched_to: Place | None
     """Position before which payments were not searched; None if the search was complete."""
     reached_ms: int = 0
@@ -66,16 +66,16 @@ class Found:
     fragments_ms: int = 0
 
 
-async def search(visit: Visit) -> web.StreamResponse:
+async def search(visit: PageRequest) -> web.StreamResponse:
     """Redirect to the only match for the search text, or render all matches."""
     text = " ".join(visit.field("q").split())
     text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
     if not text:
-        return _go("/payments")
+        return _redirect("/payments")
     if (path := _place_or_account(text)) is not None:
-        return _go(path)
+        return _redirect(path)
     before, parts_before = (
-        place_from(said) if (said := visit.field(name)) else None
+        parse_place(said) if (said := visit.field(name)) else None
         for name in ("before", "parts_before")
     )
     day = visit.pages.zone.day_from(text) if not text.isalnum() else None
@@ -84,11 +84,11 @@ async def search(visit: Visit) -> web.StreamResponse:
         found = await visit.ask(_with_fragments, found, text, parts_before)
     finds = found.finds
     if len(finds) == 1 and len(finds[0].payments) == 1 and found.searched_to is None:
-        return _go(f"/payments/{finds[0].payments[0].place}")
+        return _redirect(f"/payments/{finds[0].payments[0].place}")
     return visit.page("search.html", found.as_of, sought=text, found=found)
 
 
-def _go(path: str) -> web.Response:
+def _redirect(path: str) -> web.Response:
     return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
@@ -97,7 +97,7 @@ def _place_or_account(text: str) -> str | None:
     None.
     """
     try:
-        return f"/payments/{place_from(text)}"
+        return f"/payments/{parse_place(text)}"
     except Refused:
         pass
     try:
@@ -106,40 +106,45 @@ def _place_or_account(text: str) -> str | None:
         return None
 
 
-def find(look: Look, viewer: Viewer, text: str, before: Place | None, day: Day | None) -> Found:
+def find(
+    look: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
+) -> SearchResults:
     """Return the payments that match `text`, starting before `before` if given. `day` is the text
     parsed as a date, if it is one.
     """
-    finds: dict[str, Find] = {}
+    finds: dict[str, SearchResultGroup] = {}
     reached: list[Place] = []
-    for title, wanted, exponent in (*_payees(look, viewer, text), *_readings(look, text, day)):
+    for title, wanted, exponent in (
+        *_payees(look, viewer, text),
+        *_interpretations(look, text, day),
+    ):
         try:
             its, more, searched_to = _searched(
                 look, viewer, replace(wanted, before=before), exponent
             )
         except Refused:
             continue  # the text is not valid in this interpretation
-        earlier = finds.get(title, Find(title, (), more=False))
-        finds[title] = Find(title, earlier.payments + its, earlier.more or more)
+        earlier = finds.get(title, SearchResultGroup(title, (), more=False))
+        finds[title] = SearchResultGroup(title, earlier.payments + its, earlier.more or more)
         reached += [] if searched_to is None else [searched_to]
     place = max(reached, default=None)
     time_ms = 0 if place is None else time_of(look, place.height)
-    return Found(
+    return SearchResults(
         look.as_of, tuple(each for each in finds.values() if each.payments), place, time_ms
     )
 
 
 def _with_fragments(
-    look: Look, viewer: Viewer, found: Found, text: str, before: Place | None
-) -> Found:
+    look: ReadSnapshot, viewer: Viewer, found: SearchResults, text: str, before: Place | None
+) -> SearchResults:
     """Return `found` with the partial matches for `text` added."""
-    its, place = with_fragment(look, viewer, text, before, ROWS)
+    its, place = search_partial_matches(look, viewer, text, before, ROWS)
     time_ms = 0 if place is None else time_of(look, place.height)
     return replace(found, fragments=its, fragments_to=place, fragments_ms=time_ms)
 
 
 def _searched(
-    look: Look, viewer: Viewer, wanted: Wanted, exponent: int | None
+    look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery, exponent: int | None
 ) -> tuple[tuple[KnownPayment, ...], bool, Place | None]:
     """Run one query. Return its matches, whether there are more, and the position at which it
     stopped if it was incomplete.
@@ -158,40 +163,48 @@ def _fits(payment: KnownPayment, exponent: int | None) -> bool:
     return exponent is None or (payment.asset is not None and payment.asset.exponent == exponent)
 
 
-def _payees(look: Look, viewer: Viewer, text: str) -> Iterator[tuple[str, Wanted, None]]:
+def _payees(
+    look: ReadSnapshot, viewer: Viewer, text: str
+) -> Iterator[tuple[str, PaymentQuery, None]]:
     """Yield a query for each payee in the bank's directory that has this name, IBAN or account
     number.
     """
-    for account, name in accounts_named(look, viewer, text).items():
-        yield f"To or from {name}", Wanted(other=account, limit=ROWS), None
+    for account, name in find_payee_accounts(look, viewer, text).items():
+        yield f"To or from {name}", PaymentQuery(other=account, limit=ROWS), None
 
 
-def _readings(look: Look, text: str, day: Day | None) -> Iterator[tuple[str, Wanted, int | None]]:
+def _interpretations(
+    look: ReadSnapshot, text: str, day: Day | None
+) -> Iterator[tuple[str, PaymentQuery, int | None]]:
     """Yield (title, query, decimal places of the amount) for each interpretation of `text`."""
-    yield "Matching ID or reference", Wanted(id=text, limit=ROWS), None
+    yield "Matching ID or reference", PaymentQuery(id=text, limit=ROWS), None
     if text.isdigit():  # spreadsheets display 0001 as 1
         for other in former_spellings(text):
-            yield "Matching number, ignoring leading zeros", Wanted(id=other, limit=ROWS), None
+            yield (
+                "Matching number, ignoring leading zeros",
+                PaymentQuery(id=other, limit=ROWS),
+                None,
+            )
     if day is not None:
-        wanted = Wanted(from_ms=day.from_ms, to_ms=day.to_ms, limit=ROWS)
-        yield f"On {on_day(day.date)}", wanted, None
+        wanted = PaymentQuery(from_ms=day.from_ms, to_ms=day.to_ms, limit=ROWS)
+        yield f"On {format_long_date(day.date)}", wanted, None
     known = {asset.code: asset.exponent for asset in look.genesis.assets}
     exponents = {code: known.get(code, decimals_of(code)) for code in asset_codes(look)}
-    meant = {code: amounts_meant(text, code, places) for code, places in exponents.items()}
+    meant = {code: possible_amounts(text, code, places) for code, places in exponents.items()}
     if any(each.isalpha() or each in "€£$¥" for each in text):  # the text includes a currency
         for code, amounts in meant.items():
             for minor in amounts:
-                wanted = Wanted(amount_min=minor, amount_max=minor, asset=code, limit=ROWS)
+                wanted = PaymentQuery(amount_min=minor, amount_max=minor, asset=code, limit=ROWS)
                 yield f"Matching amount in {code}", wanted, exponents[code]
     else:
         for exponent, minor in sorted(
             {(exponents[code], minor) for code, its in meant.items() for minor in its}, reverse=True
         ):
-            wanted = Wanted(amount_min=minor, amount_max=minor, limit=ROWS)
+            wanted = PaymentQuery(amount_min=minor, amount_max=minor, limit=ROWS)
             yield "Matching amount", wanted, exponent
     for bank in look.genesis.participants:
         if len(_letters(text)) > 2 and _letters(text) in _letters(bank.name):
-            yield f"To or from {bank.name}", Wanted(other=int(bank.id), limit=ROWS), None
+            yield f"To or from {bank.name}", PaymentQuery(other=int(bank.id), limit=ROWS), None
 
 
 def _letters(text: str) -> str:

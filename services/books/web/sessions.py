@@ -23,7 +23,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.visibility import Viewer
 
 SESSION: Final = "__Host-books"
-MORE: Final = "__Host-books-more"
+SESSION_OVERFLOW_COOKIE: Final = "__Host-books-more"
 """Overflow cookie for a session that does not fit in one cookie."""
 FORM: Final = "__Host-books-form"
 COOKIE_CHARACTERS_MAX: Final = 3_800
@@ -36,9 +36,9 @@ ALL_CHARACTERS_MAX: Final = 7_600
 """Combined size limit of the session and ID token cookies. All cookies share one header line, whose
 length this server and proxies limit.
 """
-WAY: Final = "__Host-books-way"
+SIGN_IN_STATE_COOKIE: Final = "__Host-books-way"
 """Cookie with the state of an OpenID Connect sign-in in progress."""
-OUT: Final = "__Host-books-out"
+ID_TOKEN_COOKIE: Final = "__Host-books-out"
 """Cookie with the ID token that the identity provider needs for sign-out."""
 _NONCE_BYTES: Final = 12
 _SEAL_BYTES: Final = _NONCE_BYTES + 16
@@ -115,14 +115,14 @@ class Sessions:
             return None
         return identity if now_ms < identity.ends_ms else None
 
-    def sealed_as(self, use: str, value: object) -> str:
+    def encrypt_cookie(self, use: str, value: object) -> str:
         """Encrypt `value` as a cookie that is valid only for the purpose `use`."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
         data = self._seal.encrypt(nonce, msgspec.msgpack.encode(value), use.encode())
         return urlsafe_b64encode(nonce + data).decode()
 
-    def opened_as(self, use: str, text: str, kind: type[T]) -> T | None:
-        """Decrypt a cookie that `sealed_as` created for the purpose `use`. Return None if it is
+    def decrypt_cookie(self, use: str, text: str, kind: type[T]) -> T | None:
+        """Decrypt a cookie that `encrypt_cookie` created for the purpose `use`. Return None if it is
         invalid.
         """
         try:
@@ -140,10 +140,10 @@ class Sessions:
         if text is None:
             return None
         if len(text) == _FIRST_CHARACTERS:
-            text += request.cookies.get(MORE, "")
+            text += request.cookies.get(SESSION_OVERFLOW_COOKIE, "")
         return self.opened(text, now_ms)
 
-    def form_mark(self, browser: str) -> str:
+    def csrf_token(self, browser: str) -> str:
         """Return the CSRF token for the browser with this `FORM` cookie. Other sites know neither
         value.
         """
@@ -152,7 +152,7 @@ class Sessions:
     def is_ours(self, browser: str, mark: str) -> bool:
         """Return whether `mark` is the valid CSRF token for this browser."""
         return browser != "" and hmac.compare_digest(
-            self.form_mark(browser).encode(), mark.encode()
+            self.csrf_token(browser).encode(), mark.encode()
         )
 
 
@@ -177,7 +177,7 @@ def _unpacked(plain: bytes) -> Identity:
     return replace(found[0], token=".".join(parts))
 
 
-def browser_of(request: web.Request) -> str:
+def browser_id(request: web.Request) -> str:
     """Return the browser's random id from its `FORM` cookie, or a new id if it has none."""
     return request.cookies.get(FORM) or secrets.token_urlsafe(16)
 
@@ -204,7 +204,7 @@ def set_session(response: web.Response, text: str, lasts_s: int) -> None:
         set_cookie(response, SESSION, text, lasts_s)
         return
     set_cookie(response, SESSION, text[:_FIRST_CHARACTERS], lasts_s)
-    set_cookie(response, MORE, text[_FIRST_CHARACTERS:], lasts_s)
+    set_cookie(response, SESSION_OVERFLOW_COOKIE, text[_FIRST_CHARACTERS:], lasts_s)
 
 
 def drop_cookie(response: web.Response, name: str) -> None:

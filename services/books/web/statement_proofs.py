@@ -10,13 +10,13 @@ from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.statement_proofs import PROVING
-from tallystick.services.books.historical_proofs.jobs import Wish, add_wish, wish_for
-from tallystick.services.books.queries.name_lookup import own_account
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.historical_proofs.jobs import ProofJob, add_proof_job, find_proof_job
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.statement_proofs import has_proofs, past_heights, prove
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.sessions import FORM
 
 
@@ -27,10 +27,10 @@ class Proofs:
     first: int
     last: int
     are_there: bool
-    wish: Wish | None
+    wish: ProofJob | None
 
 
-async def shown(visit: Visit) -> web.StreamResponse:
+async def shown(visit: PageRequest) -> web.StreamResponse:
     """Render the status of a period's proofs: ready, in progress or not yet requested."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     as_of, proofs = await visit.ask(_proofs, account, period, visit)
@@ -39,14 +39,16 @@ async def shown(visit: Visit) -> web.StreamResponse:
 
 
 def _proofs(
-    look: Look, viewer: Viewer, account: bytes, period: str, visit: Visit
+    look: ReadSnapshot, viewer: Viewer, account: bytes, period: str, visit: PageRequest
 ) -> tuple[AsOf, Proofs]:
     first, last = past_heights(look, period, visit.pages.zone.info)
     there = has_proofs(look, viewer, account, first, last)
-    return look.as_of, Proofs(first, last, there, wish_for(look.connection, account, first, last))
+    return look.as_of, Proofs(
+        first, last, there, find_proof_job(look.connection, account, first, last)
+    )
 
 
-async def wished(visit: Visit) -> web.StreamResponse:
+async def request_proofs(visit: PageRequest) -> web.StreamResponse:
     """Queue proof generation for the period, then redirect to the status page."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     said = await visit.request.post()
@@ -55,15 +57,15 @@ async def wished(visit: Visit) -> web.StreamResponse:
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
     _, proofs = await visit.ask(_proofs, account, period, visit)
-    await visit.ask(own_account, account)
+    await visit.ask(require_readable_account, account)
     database = visit.pages.books.database
-    wish = await database.keep(add_wish, account, proofs.first, proofs.last)
+    wish = await database.keep(add_proof_job, account, proofs.first, proofs.last)
     if wish.why:  # the user has seen the earlier failure, so retry
-        await database.keep(add_wish, account, proofs.first, proofs.last)
+        await database.keep(add_proof_job, account, proofs.first, proofs.last)
     return web.Response(status=303, headers={hdrs.LOCATION: visit.request.path_qs})
 
 
-async def file(visit: Visit) -> web.StreamResponse:
+async def file(visit: PageRequest) -> web.StreamResponse:
     """Send the statement with its proofs as a download."""
     account, period = parse_account(visit.request.match_info["account"]), visit.field("period")
     _, proofs = await visit.ask(_proofs, account, period, visit)

@@ -16,37 +16,37 @@ from tallystick.services.books.queries import (
     supplies,
     throughput,
 )
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.sync.progress import progress
 from tallystick.services.books.view_models import (
     Asset,
     Flow,
     MemberState,
-    OpenAlarm,
+    OpenAlert,
     Position,
-    Quarter,
     Supply,
-    VotingMember,
+    ThroughputInterval,
+    ValidatorStatus,
 )
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.formatting import Day, hours_of
-from tallystick.services.books.web.request_context import Visit
+from tallystick.services.books.web.formatting import Day, active_hours
+from tallystick.services.books.web.request_context import PageRequest
 
 
 @dataclass(frozen=True, slots=True)
 class Supervision:
     """Data for the supervision page, read from one database snapshot."""
 
-    members: tuple[VotingMember, ...]
+    members: tuple[ValidatorStatus, ...]
     """Unhealthy validators come first."""
-    alarms: tuple[OpenAlarm, ...]
+    alarms: tuple[OpenAlert, ...]
     agreed_height: int | None
     """The latest block at which balances were reconciled with the validators; None if they have not
     been yet.
     """
     codes: tuple[str, ...]
     asset: str
-    quarters: tuple[Quarter, ...]
+    quarters: tuple[ThroughputInterval, ...]
     hours: tuple[int, int]
     """Time range of the chart: the hours in which payments settled."""
     flows: tuple[Flow, ...]
@@ -66,14 +66,14 @@ class Supervision:
         return sum(flow.out_minor for flow in self.flows if flow.asset == asset)
 
 
-async def overview(visit: Visit) -> web.StreamResponse:
+async def overview(visit: PageRequest) -> web.StreamResponse:
     """Render the supervision page for the selected day (today by default)."""
     day = visit.day
     newest, screen = await visit.ask_of(day, supervision, day, visit.field("asset").upper())
     return visit.page("supervision.html", newest, screen=screen, day=day)
 
 
-def supervision(look: Look, viewer: Viewer, day: Day, asset: str) -> Supervision:
+def supervision(look: ReadSnapshot, viewer: Viewer, day: Day, asset: str) -> Supervision:
     """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
     use the asset with the day's most payments.
     """
@@ -85,18 +85,18 @@ def supervision(look: Look, viewer: Viewer, day: Day, asset: str) -> Supervision
     held = positions(look, viewer)
     return Supervision(
         codes=codes,
-        members=tuple(sorted(members(look, viewer), key=_well)),
+        members=tuple(sorted(members(look, viewer), key=_health_sort_key)),
         alarms=alarms(look, viewer),
         agreed_height=None if following is None else following.agreed_height,
         asset=asset,
         quarters=quarters,
-        hours=hours_of((each.time_ms for each in quarters), day),
+        hours=active_hours((each.time_ms for each in quarters), day),
         flows=found,
         positions={(each.participant, each.asset.code): each for each in held},
         supplies=supplies(look, viewer, day.from_ms),
     )
 
 
-def _well(member: VotingMember) -> tuple[bool, int]:
+def _health_sort_key(member: ValidatorStatus) -> tuple[bool, int]:
     """Return a sort key that puts unhealthy validators first."""
     return member.is_up, member.answered_ms or 0

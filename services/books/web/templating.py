@@ -21,7 +21,7 @@ from tallystick.services.books.queries import rejection_advice
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
-from tallystick.services.books.web.sessions import FORM, Identity, Sessions, browser_of, set_cookie
+from tallystick.services.books.web.sessions import FORM, Identity, Sessions, browser_id, set_cookie
 from tallystick.wallet.core.change_description import SPAN, score, score_rule
 
 HERE: Final = Path(__file__).parent
@@ -76,7 +76,7 @@ class _Decimals(dict[str, int]):
         return decimals_of(code)
 
 
-class Statics:
+class StaticFiles:
     """Serves static files from memory, at URLs that include a hash of their content."""
 
     def __init__(self) -> None:
@@ -116,11 +116,11 @@ class Statics:
         return web.Response(body=body, content_type=KINDS[kind], charset=charset, headers=headers)
 
 
-class Rendering:
+class PageRenderer:
     """Template renderer for one network's web pages."""
 
     def __init__(self, genesis: Genesis, zone: Zone, sessions: Sessions) -> None:
-        self.statics = Statics()
+        self.statics = StaticFiles()
         self.sessions = sessions
         self._environment = Environment(
             loader=FileSystemLoader(HERE / "templates"),
@@ -148,14 +148,14 @@ class Rendering:
             "moved": formatting.moved,
             "count": formatting.count,
             "short": formatting.short,
-            "lasted": formatting.lasted,
-            "on_day": formatting.on_day,
+            "lasted": formatting.format_elapsed,
+            "on_day": formatting.format_long_date,
             "advice_for": rejection_advice.advice_for,
             "score": score,
             "score_rule": score_rule,
             "span": span,
-            "finding_says": rejection_advice.finding_says,
-            "strongest": rejection_advice.strongest,
+            "finding_says": rejection_advice.describe_finding,
+            "strongest": rejection_advice.most_severe_finding,
         }
 
     def page(
@@ -174,16 +174,16 @@ class Rendering:
         if it has changed, that block.
         """
         template = self._environment.get_template(name)
-        browser = browser_of(request)
+        browser = browser_id(request)
         today = self._zone.day_of(now_ms)
         has_news = as_of is not None and "live" in template.blocks
         known = {
             "identity": identity,
-            "tabs": () if identity is None else tabs_of(identity),
+            "tabs": () if identity is None else navigation_tabs(identity),
             "here": "/" + request.path.split("/")[1],
             "again": request.path_qs,
             "sought": "",
-            "mark": self.sessions.form_mark(browser),
+            "mark": self.sessions.csrf_token(browser),
             "zone_name": self._zone.name(now_ms),
             "clock_or_day": self._clock_or_day(today.from_ms, today.to_ms),
             "as_of": as_of,
@@ -224,7 +224,7 @@ class Rendering:
         return written
 
 
-def tabs_of(identity: Identity) -> tuple[Tab, ...]:
+def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     """Return the navigation tabs that the user has access to. The first is the home page."""
     viewer = identity.viewer
     first: tuple[Tab, ...]

@@ -16,18 +16,18 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries import (
-    Wanted,
-    between,
+    PaymentQuery,
     curve,
     history,
     payment,
+    period_between,
     positions,
     statement,
     usage,
 )
-from tallystick.services.books.queries.name_lookup import own_account, parties
+from tallystick.services.books.queries.name_lookup import parties, require_readable_account
 from tallystick.services.books.queries.turnover import Turnover, turnover
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import EntryStatus
 from tallystick.services.books.view_models import (
     Asset,
@@ -41,9 +41,9 @@ from tallystick.services.books.view_models import (
     Usage,
 )
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.formatting import DAY_MS, Day, hours_of
-from tallystick.services.books.web.request_context import Visit
-from tallystick.services.books.web.resubmissions import sequel_of
+from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.resubmissions import find_resubmission
 
 LINES: Final = 20
 CAUSES: Final = 6
@@ -73,7 +73,7 @@ class AssetDay:
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class RejectionGroup:
     """A group of payments rejected for the same reason. The page shows the advice once per
     group.
     """
@@ -101,10 +101,10 @@ class Treasury:
     hours: tuple[int, int]
     """Time range of the chart: the hours with activity."""
     lines: tuple[Line, ...]
-    rejected: tuple[Cause, ...]
+    rejected: tuple[RejectionGroup, ...]
 
 
-async def overview(visit: Visit) -> web.StreamResponse:
+async def overview(visit: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the bank's root account, or for the first account in the user's
     token.
     """
@@ -126,26 +126,26 @@ def _chain(genesis: Genesis) -> int:
     return chain_of(genesis_hash(genesis))
 
 
-async def account(visit: Visit) -> web.StreamResponse:
+async def account(visit: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the account in the URL, if the user may see it."""
     return await _shown(visit, parse_account(visit.request.match_info["account"]))
 
 
-async def _shown(visit: Visit, account_: bytes) -> web.StreamResponse:
+async def _shown(visit: PageRequest, account_: bytes) -> web.StreamResponse:
     day = visit.day
     newest, screen = await visit.ask_of(day, treasury, account_, visit.field("asset").upper(), day)
     owns = not visit.viewer.everything
     return visit.page("treasury.html", newest, screen=screen, day=day, owns=owns)
 
 
-def treasury(look: Look, viewer: Viewer, account_: bytes, asset: str, day: Day) -> Treasury:
+def treasury(look: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, day: Day) -> Treasury:
     """Load the treasury page's data for an account and day. `asset` selects the chart; if it is
     empty or unknown, use the asset with the most payments.
     """
     height = look.as_of.height
-    today = between(look, day.from_ms, day.to_ms)
+    today = period_between(look, day.from_ms, day.to_ms)
     party = _party(look, viewer, account_)
-    number = own_account(look, viewer, account_)
+    number = require_readable_account(look, viewer, account_)
     heights = today.first_height, max(height, today.first_height - 1)
     totals = statement(look, viewer, account_, *heights)
     used = {each.asset.code: each for each in usage(look, viewer, account_)}
@@ -176,15 +176,15 @@ def treasury(look: Look, viewer: Viewer, account_: bytes, asset: str, day: Day) 
         positions={each.asset.code: each for each in whole},
         charted=charted,
         curve=points,
-        hours=hours_of((each.time_ms for each in points[1:-1]), day),
-        lines=history(look, viewer, account_, Wanted(limit=LINES)).lines,
+        hours=active_hours((each.time_ms for each in points[1:-1]), day),
+        lines=history(look, viewer, account_, PaymentQuery(limit=LINES)).lines,
         rejected=_rejected(look, viewer, account_, day.from_ms - DAY_MS),
     )
 
 
-def _party(look: Look, viewer: Viewer, account_: bytes) -> Party:
+def _party(look: ReadSnapshot, viewer: Viewer, account_: bytes) -> Party:
     """Return the account and its bank. Raise `Refused` if the viewer may not see it."""
-    number = own_account(look, viewer, account_)
+    number = require_readable_account(look, viewer, account_)
     return parties(look, [number])[number]
 
 
@@ -197,19 +197,21 @@ def _charted(days: tuple[AssetDay, ...], asset: str) -> Asset | None:
     return named[0] if named else None if busiest is None else busiest.asset
 
 
-def _time_of_lowest(look: Look, viewer: Viewer, totals: Totals) -> int | None:
+def _time_of_lowest(look: ReadSnapshot, viewer: Viewer, totals: Totals) -> int | None:
     """Return the time of the day's lowest balance, or None if that was the opening balance."""
     if totals.lowest_at is None:
         return None
     return payment(look, viewer, totals.lowest_at).time_ms
 
 
-def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tuple[Cause, ...]:
+def _rejected(
+    look: ReadSnapshot, viewer: Viewer, account_: bytes, since_ms: int
+) -> tuple[RejectionGroup, ...]:
     """Return the account's rejected and expired payments since `since_ms`, grouped by reason,
     newest first.
     """
     pages: dict[EntryStatus, Page[Line]] = {
-        status: history(look, viewer, account_, Wanted(status=status, from_ms=since_ms))
+        status: history(look, viewer, account_, PaymentQuery(status=status, from_ms=since_ms))
         for status in (Status.REJECTED, Status.EXPIRED)
     }
     found = [each for page in pages.values() for each in page.lines]
@@ -218,10 +220,11 @@ def _rejected(look: Look, viewer: Viewer, account_: bytes, since_ms: int) -> tup
     for each in found:
         causes.setdefault((each.reason, each.status), []).append(each)
     return tuple(
-        Cause(
+        RejectionGroup(
             *cause,
             tuple(
-                (each, sequel_of(look, viewer, account_, each)) for each in them[:LINES_OF_CAUSE]
+                (each, find_resubmission(look, viewer, account_, each))
+                for each in them[:LINES_OF_CAUSE]
             ),
             max(0, len(them) - LINES_OF_CAUSE),
             pages[cause[1]].next is not None,

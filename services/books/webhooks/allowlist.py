@@ -73,7 +73,7 @@ async def addresses_of(target: Target, allowed: Sequence[str], resolve: Resolve)
     for address in found:
         number = ipaddress.ip_address(address)
         number = getattr(number, "ipv4_mapped", None) or number
-        if not number.is_global and not {str(number), address} & _numbers(allowed):
+        if not number.is_global and not {str(number), address} & _allowed_ips(allowed):
             raise _refused(
                 f"{target.host} resolves to {address}, which is not a public address; to allow "
                 "it, also add that IP address to `webhooks`"
@@ -81,14 +81,14 @@ async def addresses_of(target: Target, allowed: Sequence[str], resolve: Resolve)
     return found
 
 
-async def resolved(host: str, port: int) -> Sequence[str]:
+async def system_resolve(host: str, port: int) -> Sequence[str]:
     """Resolve a host with the system resolver. Raises `OSError` on failure."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(str(each[4][0]) for each in found))
 
 
-def _numbers(allowed: Sequence[str]) -> set[str]:
+def _allowed_ips(allowed: Sequence[str]) -> set[str]:
     """Return the IP addresses on the allowlist, without ports."""
     found = set()
     for each in allowed:

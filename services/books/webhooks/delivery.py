@@ -24,7 +24,7 @@ from tallystick.services.books.webhooks.allowlist import (
     Resolve,
     Target,
     addresses_of,
-    resolved,
+    system_resolve,
     target_of,
 )
 from tallystick.services.books.webhooks.signatures import headers
@@ -64,7 +64,7 @@ def retry_after_s(header: str, now_s: float) -> int:
     return max(0, min(seconds, RETRY_AFTER_S_MAX))
 
 
-class _Judged(AbstractResolver):
+class _AllowlistResolver(AbstractResolver):
     """DNS resolver that checks a webhook's host against the allowlist and returns only approved
     addresses.
     """
@@ -92,13 +92,13 @@ class _Judged(AbstractResolver):
     async def close(self) -> None: ...
 
 
-class Sending:
+class WebhookSender:
     """The HTTP client that delivers webhook events."""
 
     def __init__(
         self,
         allowed: Sequence[str],
-        resolve: Resolve = resolved,
+        resolve: Resolve = system_resolve,
         trust: ssl.SSLContext | None = None,
     ) -> None:
         """Create the client. `trust` verifies receivers' TLS certificates, and defaults to
@@ -106,7 +106,7 @@ class Sending:
         """
         self._allowed = allowed
         connector = aiohttp.TCPConnector(
-            resolver=_Judged(allowed, resolve),
+            resolver=_AllowlistResolver(allowed, resolve),
             use_dns_cache=False,
             limit_per_host=8,
             ssl=trust or TRUST,
@@ -124,7 +124,7 @@ class Sending:
             target = target_of(webhook.url, self._allowed)
             if ":" in target.host or target.host.replace(".", "").isdigit():
                 # IP literals bypass the resolver, so check them here
-                await addresses_of(target, self._allowed, resolved)
+                await addresses_of(target, self._allowed, system_resolve)
             made = headers(event_id, int(time.time()), body, webhook.secrets)
             async with self._session.post(
                 webhook.url,

@@ -12,18 +12,24 @@ from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, inser
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import place_at, place_from
-from tallystick.services.books.store.encryption import HOUSE, WEBHOOK, holders, people_in, written
+from tallystick.services.books.cursor import parse_place, place_at
+from tallystick.services.books.store.encryption import (
+    BANK_PERSON_MARK,
+    WEBHOOK,
+    decode_people,
+    encode_people,
+    holders,
+)
 from tallystick.services.books.store.tables import DELIVERIES, WEBHOOKS
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks.signatures import new_secret
 from tallystick.services.personal_data.vault import Vault
 
-EACH_MAX: Final = 16
+PER_PRINCIPAL_MAX: Final = 16
 """Maximum number of webhooks per principal."""
 WAITING_MAX: Final = 1_000
 """Maximum number of events awaiting retry per webhook. New events are held back at this limit."""
-PAUSES_S: Final = (5, 60, 300, *(1_800,) * 144)
+RETRY_DELAYS_S: Final = (5, 60, 300, *(1_800,) * 144)
 """Delay before each retry, three days in total. After that, the owner must request a resend.
 
 No delay exceeds 30 minutes, because a receiver that recovers from a long outage gets nothing until
@@ -79,16 +85,16 @@ def add(
     Raises `Refused(QUOTA_SPENT)` if the viewer already has the maximum number of webhooks.
     """
     own = connection.execute(select(func.count()).where(_made_by(vault, viewer))).scalar_one()
-    if own >= EACH_MAX:
+    if own >= PER_PRINCIPAL_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
-            f"you already have the maximum of {EACH_MAX} webhooks; remove one first",
+            f"you already have the maximum of {PER_PRINCIPAL_MAX} webhooks; remove one first",
         )
     secret = new_secret()
     row = {
         "url": url,
-        **sealed_columns(vault, written_viewer(viewer), (secret,)),
-        "maker": vault.tokens(written_viewer(viewer), WEBHOOK)[0],
+        **sealed_columns(vault, serialize_viewer(viewer), (secret,)),
+        "maker": vault.tokens(serialize_viewer(viewer), WEBHOOK)[0],
         "account": account,
         "state": ACTIVE,
         "position": position,
@@ -134,11 +140,11 @@ def remove(connection: Connection, vault: Vault, viewer: Viewer, number: int) ->
     connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number == number))
 
 
-def change_secret(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
+def rotate_secret(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
     """Rotate a webhook's signing secret. The previous secret also signs until the next rotation."""
     present = one(connection, vault, viewer, number)
     secrets = new_secret(), present.secrets[0]
-    values = sealed_columns(vault, written_viewer(viewer), secrets)
+    values = sealed_columns(vault, serialize_viewer(viewer), secrets)
     connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(values))
     return replace(present, secrets=secrets)
 
@@ -181,7 +187,9 @@ def send_again(
 # -- used by the delivery worker --
 
 
-def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> list[Webhook]:
+def lease_webhooks(
+    connection: Connection, vault: Vault, now_ms: int, until_ms: int
+) -> list[Webhook]:
     """Lease all webhooks that no server currently holds until `until_ms`, and return them."""
     free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
     taken = connection.execute(
@@ -190,7 +198,7 @@ def take(connection: Connection, vault: Vault, now_ms: int, until_ms: int) -> li
     return read(vault, taken.all())
 
 
-def let_go(connection: Connection, number: int) -> None:
+def release_lease(connection: Connection, number: int) -> None:
     """Release the lease on a webhook, so that another server can take it immediately."""
     active = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
     connection.execute(active.values(held_ms=0))
@@ -230,7 +238,7 @@ def given_up(connection: Connection) -> int:
     return connection.execute(lost).scalar_one()
 
 
-def has_room(connection: Connection, number: int) -> bool:
+def has_queue_capacity(connection: Connection, number: int) -> bool:
     """Return whether a webhook's retry queue is short enough for new events to be sent."""
     waiting = select(func.count()).where(
         DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms.is_not(None)
@@ -238,7 +246,7 @@ def has_room(connection: Connection, number: int) -> bool:
     return connection.execute(waiting).scalar_one() < WAITING_MAX
 
 
-def told(
+def record_results(
     connection: Connection,
     number: int,
     position: int | None,
@@ -290,30 +298,30 @@ def event_from(text: str) -> tuple[int, int]:
     place, _, side = text.rpartition("-")
     if side not in ("0", "1") or "-" not in place:
         raise Refused(RejectReason.BAD_REQUEST, "after must be an event id, such as 48210-17-0.")
-    return place_from(place).position, int(side)
+    return parse_place(place).position, int(side)
 
 
 def _next_ms(attempts: int, now_ms: int) -> int | None:
-    return now_ms + 1_000 * PAUSES_S[attempts] if attempts < len(PAUSES_S) else None
+    return now_ms + 1_000 * RETRY_DELAYS_S[attempts] if attempts < len(RETRY_DELAYS_S) else None
 
 
 def sealed_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
     """Encrypt a webhook's owner and secrets, and return the `people` and `sealed` columns.
 
-    `viewer` is serialized by `written_viewer`. A customer's webhooks use that customer's key, so
+    `viewer` is serialized by `serialize_viewer`. A customer's webhooks use that customer's key, so
     they are erased with the customer.
     """
     accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
-    people = holders(vault, accounts) or [vault.person(HOUSE)]
+    people = holders(vault, accounts) or [vault.person(BANK_PERSON_MARK)]
     sealed = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK)
-    return {"people": written(people), "sealed": sealed}
+    return {"people": encode_people(people), "sealed": sealed}
 
 
 def _made_by(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
-    return WEBHOOKS.c.maker.in_(vault.tokens(written_viewer(viewer), WEBHOOK))
+    return WEBHOOKS.c.maker.in_(vault.tokens(serialize_viewer(viewer), WEBHOOK))
 
 
-def written_viewer(viewer: Viewer) -> str:
+def serialize_viewer(viewer: Viewer) -> str:
     """Serialize a viewer as canonical JSON."""
     return json.dumps(
         [
@@ -327,7 +335,7 @@ def written_viewer(viewer: Viewer) -> str:
 
 def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
     """Decrypt webhook rows, skipping those whose owners have been erased."""
-    opened = vault.open_many((people_in(row.people), row.sealed, WEBHOOK) for row in rows)
+    opened = vault.open_many((decode_people(row.people), row.sealed, WEBHOOK) for row in rows)
     return [_webhook(row, said) for row, said in zip(rows, opened, strict=True) if said is not None]
 
 

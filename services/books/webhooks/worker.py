@@ -19,17 +19,17 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.books.webhooks.delivery import Attempt, Sending
+from tallystick.services.books.webhooks.delivery import Attempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
 from tallystick.services.personal_data.vault import Vault
 
-HELD_S: Final = 60.0
+LEASE_S: Final = 60.0
 """Duration of a webhook lease. A running server releases it after half of this time."""
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """Polling interval when there is nothing to send."""
 REST_S: Final = 5.0
 """Retry delay when events cannot be read, for example during a rebuild or while a replica lags."""
-TOGETHER: Final = 32
+CONCURRENT_DELIVERIES: Final = 32
 """Maximum number of concurrent deliveries per webhook."""
 
 log = structlog.get_logger("webhooks")
@@ -74,7 +74,7 @@ class Worker:
         database: Database,
         vault: Vault,
         events: Events,
-        sending: Sending,
+        sending: WebhookSender,
         now_ms: Callable[[], int] = unix_ms,
         rest_s: float = REST_S,
     ) -> None:
@@ -97,32 +97,32 @@ class Worker:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         for number in self._caring:
-            await self._database.write(subscriptions.let_go, number)
+            await self._database.write(subscriptions.release_lease, number)
         await self._sending.close()
 
     async def _look(self) -> None:
         while True:
             try:
                 now_ms = self._now_ms()
-                until_ms = now_ms + int(1_000 * HELD_S)
+                until_ms = now_ms + int(1_000 * LEASE_S)
                 for webhook in await self._database.write(
-                    subscriptions.take, self._vault, now_ms, until_ms
+                    subscriptions.lease_webhooks, self._vault, now_ms, until_ms
                 ):
                     self._caring[webhook.number] = in_background(
-                        self._care(webhook), f"webhook {webhook.number}"
+                        self._deliver_leased(webhook), f"webhook {webhook.number}"
                     )
             except OperationalError as error:
                 log.warning("webhook delivery is waiting for the database", why=str(error))
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _care(self, webhook: Webhook) -> None:
-        """Deliver one webhook's events for half of `HELD_S`, then release its lease."""
-        end = time.monotonic() + HELD_S / 2
+    async def _deliver_leased(self, webhook: Webhook) -> None:
+        """Deliver one webhook's events for half of `LEASE_S`, then release its lease."""
+        end = time.monotonic() + LEASE_S / 2
         try:
             while time.monotonic() < end:
                 try:
-                    again = await self._tell_again(webhook)
-                    position = await self._tell_new(webhook)
+                    again = await self._send_retries(webhook)
+                    position = await self._send_new(webhook)
                 except Refused as refused:
                     log.warning(
                         "webhook delivery delayed", webhook=webhook.number, why=refused.detail
@@ -130,9 +130,9 @@ class Worker:
                     await asyncio.sleep(self._rest_s)
                     continue
                 if not again and position == webhook.position:
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_INTERVAL_S)
                 webhook = replace(webhook, position=position)
-            await self._database.write(subscriptions.let_go, webhook.number)
+            await self._database.write(subscriptions.release_lease, webhook.number)
         except _Suspended as suspended:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
         except OperationalError as error:
@@ -141,27 +141,29 @@ class Worker:
         if self._caring.get(webhook.number) is asyncio.current_task():
             del self._caring[webhook.number]
 
-    async def _tell_new(self, webhook: Webhook) -> int:
+    async def _send_new(self, webhook: Webhook) -> int:
         """Send the next batch of new events. Return the position up to which all were sent or
         queued for retry.
         """
-        if not await self._database.read(subscriptions.has_room, webhook.number):
+        if not await self._database.read(subscriptions.has_queue_capacity, webhook.number):
             return webhook.position
-        events, position = await self._events.after(webhook, TOGETHER)
+        events, position = await self._events.after(webhook, CONCURRENT_DELIVERIES)
         if position != webhook.position:
             first = [Delivery(each.position, each.side, 0, None, "") for each in events]
-            await self._tell(webhook, list(zip(first, events, strict=True)), position)
+            await self._send_batch(webhook, list(zip(first, events, strict=True)), position)
         return position
 
-    async def _tell_again(self, webhook: Webhook) -> bool:
+    async def _send_retries(self, webhook: Webhook) -> bool:
         """Retry the deliveries that are due. Return False if there were none."""
-        due = await self._database.read(subscriptions.due, webhook.number, self._now_ms(), TOGETHER)
+        due = await self._database.read(
+            subscriptions.due, webhook.number, self._now_ms(), CONCURRENT_DELIVERIES
+        )
         pairs = [(each, await self._events.at(webhook, each.position, each.side)) for each in due]
         if pairs:
-            await self._tell(webhook, pairs, None)
+            await self._send_batch(webhook, pairs, None)
         return bool(pairs)
 
-    async def _tell(
+    async def _send_batch(
         self, webhook: Webhook, pairs: Sequence[tuple[Delivery, Event | None]], position: int | None
     ) -> None:
         """Send events and store the results. Raises `_Suspended` if the receiver asks to stop."""
@@ -187,7 +189,9 @@ class Worker:
         now_ms = self._now_ms()
 
         def store(connection: Connection) -> None:
-            subscriptions.told(connection, webhook.number, position, arrived, failed, now_ms)
+            subscriptions.record_results(
+                connection, webhook.number, position, arrived, failed, now_ms
+            )
             if is_gone:
                 subscriptions.disable(connection, webhook.number)
             elif pause_s:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from random import Random
 from typing import Final
 
-from tallystick.services.books.cursor import first_of
+from tallystick.services.books.cursor import first_position_in
 from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment, PaymentResult
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.normal_activity import ordinary
@@ -71,7 +71,7 @@ def ordered(
         limit = town.limit(move.payer)
         is_refused = move.amount_minor > limit or dice.random() < INSUFFICIENT_FUNDS_RATE
         time_ms = move.time_ms // BLOCK_MS * BLOCK_MS
-        first = first_of((time_ms - BEGIN_MS) // BLOCK_MS + 1)
+        first = first_position_in((time_ms - BEGIN_MS) // BLOCK_MS + 1)
         payment = ObservedPayment(
             max(first, found[-1].payment.position + 1) if found else first,
             time_ms,

@@ -7,25 +7,25 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Underlying
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId
-from tallystick.services.books.queries.name_lookup import people_of
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.iso.interbank.envelope import NotTaken, Passed
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import refusal
 from tallystick.services.personal_data.payee_directory import mark_for
 
-Directory = Callable[[Look, Collection[str]], Mapping[str, AccountId]]
+Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 """Maps account identifiers to the ledger accounts in this bank's payee directory."""
 
-TOGETHER_MAX: Final = 500
+ACCOUNTS_PER_QUERY: Final = 500
 
 
-def others(
-    look: Look,
+def account_mismatches(
+    look: ReadSnapshot,
     sender: int,
     own: int,
-    payments: Iterable[tuple[Passed, Message]],
+    payments: Iterable[tuple[AnnouncedPayment, Message]],
     directory: Directory,
-) -> dict[bytes, NotTaken]:
+) -> dict[bytes, RejectedMessage]:
     """Return a rejection for each payment whose accounts do not match its message.
 
     A payment must go from an account of the sending bank to the account at this bank that its
@@ -48,17 +48,17 @@ def others(
     return wrong
 
 
-def _banks(look: Look, accounts: set[AccountId]) -> dict[bytes, int | None]:
+def _banks(look: ReadSnapshot, accounts: set[AccountId]) -> dict[bytes, int | None]:
     named = sorted(accounts)
     return {
         account: party.participant
-        for at in range(0, len(named), TOGETHER_MAX)
-        for account, party in people_of(look, named[at : at + TOGETHER_MAX]).items()
+        for at in range(0, len(named), ACCOUNTS_PER_QUERY)
+        for account, party in parties_by_account(look, named[at : at + ACCOUNTS_PER_QUERY]).items()
     }
 
 
 def _bank_fault(
-    sender: int, own: int, passed: Passed, banks: Mapping[bytes, int | None]
+    sender: int, own: int, passed: AnnouncedPayment, banks: Mapping[bytes, int | None]
 ) -> tuple[str, str] | None:
     """Return a reason code and message unless the payment goes from the sending bank to this
     one.
@@ -94,7 +94,7 @@ def _payee_fault(paid: bytes, meant: AccountId | None, root: AccountId) -> tuple
     return "AC03", "the credited account does not belong to the payee named in the message"
 
 
-def _root(look: Look, bank: int) -> AccountId:
+def _root(look: ReadSnapshot, bank: int) -> AccountId:
     """Return a bank's root account, which receives payments on behalf of its customers."""
     return account_id(chain_of(genesis_hash(look.genesis)), ParticipantId(bank), 0)
 

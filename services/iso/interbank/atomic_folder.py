@@ -24,7 +24,7 @@ OPEN_MAX: Final = 100
 """Maximum number of files that one call keeps open. Many systems allow 1,024 per process."""
 
 
-class Folder:
+class AtomicFolder:
     """An output folder with two-phase writes: call `stage`, record the names, then call
     `publish`.
     """

@@ -23,7 +23,7 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank.composition import open_cards
-from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     Card,
@@ -31,10 +31,10 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     card_from_bytes,
     card_to_bytes,
     check_url,
-    joined,
+    merge_descriptor_signatures,
     signers_of,
 )
-from tallystick.services.iso.interbank.gateway_keys import HubKeys, make_keys
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, make_keys
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.message_ids import payment_ids
@@ -65,13 +65,13 @@ class Settings(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Desk:
+class GatewayAdmin:
     """Access to a gateway's files and its bank's store for the duration of one command."""
 
     settings: Settings
     config: BooksConfig
     books: Books
-    cards: Cards
+    cards: DescriptorStore
 
     async def make_card(
         self, address: str, *, new_keys: bool, add_to: Path | None
@@ -98,7 +98,7 @@ class Desk:
                 )
         digest = card_digest(self.cards.digester, card)
         signed = structs.replace(card, signatures=(signer.sign(digest),))
-        card = joined(card, signed)
+        card = merge_descriptor_signatures(card, signed)
         keys, threshold = await self.cards.roots.of(bank)
         missing = max(0, threshold - len(signers_of(card, self.cards.digester, keys)))
         file = self.settings.card
@@ -157,7 +157,7 @@ class Desk:
         check_url(address)
         if new_keys or not files.card_keys.exists():
             make_keys(files.card_keys, at_ms)
-        sealing, signing = HubKeys.load(files.card_keys).newest
+        sealing, signing = GatewayKeys.load(files.card_keys).newest
         tls = spki_hash(self.config.tls_certificate.read_bytes())
         chain = self.cards.digester.domain.chain
         return Card("tallystick/hub-card", 1, chain, bank, at_ms, address, tls, sealing, signing)
@@ -183,7 +183,7 @@ class Desk:
 
 
 @asynccontextmanager
-async def open_desk(settings: Settings) -> AsyncIterator[Desk]:
+async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
     """Open a gateway's files and store, raising `OperationalError` if its configuration is
     invalid.
     """
@@ -196,7 +196,7 @@ async def open_desk(settings: Settings) -> AsyncIterator[Desk]:
     try:
         books = Books(database, genesis)
         async with open_cards(config, books) as cards:
-            yield Desk(settings, config, books, cards)
+            yield GatewayAdmin(settings, config, books, cards)
     finally:
         await database.close()
 

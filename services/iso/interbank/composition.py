@@ -18,14 +18,17 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank.account_check import Directory
-from tallystick.services.iso.interbank.atomic_folder import Folder
-from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
+from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.handovers import Handovers
-from tallystick.services.iso.interbank.inbound_delivery import Arriving, Settled
-from tallystick.services.iso.interbank.local_identity import OwnHub
-from tallystick.services.iso.interbank.receiver import Taking
+from tallystick.services.iso.interbank.inbound_delivery import (
+    InboundDelivery,
+    SettledInboundPayment,
+)
+from tallystick.services.iso.interbank.local_identity import LocalGateway
+from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import LedgerRoots
-from tallystick.services.iso.interbank.sender import Passing
+from tallystick.services.iso.interbank.sender import InterbankSender
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
@@ -35,7 +38,7 @@ log = structlog.get_logger("iso")
 
 
 @dataclass(frozen=True, slots=True)
-class HubFiles:
+class GatewayFiles:
     """Paths of the files that the gateway needs for interbank messaging."""
 
     card: Path
@@ -47,18 +50,18 @@ class HubFiles:
 
 
 @dataclass(frozen=True, slots=True)
-class Between:
+class InterbankComponents:
     """The components that send messages to other banks' gateways, and receive and deliver
     theirs.
     """
 
     passing: Handovers
-    taking: Taking
-    arriving: Arriving
+    taking: EnvelopeReceiver
+    arriving: InboundDelivery
 
 
 @asynccontextmanager
-async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[Cards]:
+async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[DescriptorStore]:
     """Open the store of other banks' gateway descriptors.
 
     Root keys are read from the ledger with the books service's token, which may read every account.
@@ -69,37 +72,37 @@ async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[Cards]:
         raise OperationalError(str(error)) from None
     async with wallet:
         banks = frozenset(int(each.id) for each in books.genesis.participants)
-        yield Cards(books.database, wallet.digester, LedgerRoots(wallet, banks))
+        yield DescriptorStore(books.database, wallet.digester, LedgerRoots(wallet, banks))
 
 
 @asynccontextmanager
-async def open_between(
-    files: HubFiles,
+async def open_interbank(
+    files: GatewayFiles,
     config: BooksConfig,
     books: Books,
     vault: Vault,
     by: Writer,
     directory: Directory,
-) -> AsyncIterator[Between]:
+) -> AsyncIterator[InterbankComponents]:
     """Create the interbank components for the bank `by`, and close them on exit.
 
     Raises:
         OperationalError: The gateway descriptor or its keys are missing.
     """
-    own = OwnHub(files.card, files.keys)
+    own = LocalGateway(files.card, files.keys)
     async with open_cards(config, books) as cards:
-        passing = Passing(own, cards, books.database, vault)
-        taking = Taking(own, cards, books, vault, directory)
-        arriving = Arriving(books, vault, Folder(files.received), by, _report)
+        passing = InterbankSender(own, cards, books.database, vault)
+        taking = EnvelopeReceiver(own, cards, books, vault, directory)
+        arriving = InboundDelivery(books, vault, AtomicFolder(files.received), by, _report)
         handovers = Handovers(passing)
         try:
-            yield Between(handovers, taking, arriving)
+            yield InterbankComponents(handovers, taking, arriving)
         finally:
             await handovers.close()
             await passing.close()
 
 
-def _report(settled: Settled) -> None:
+def _report(settled: SettledInboundPayment) -> None:
     """Log a settled payment that differs from its message. An operator must contact the other
     bank.
     """

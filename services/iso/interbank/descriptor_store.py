@@ -16,18 +16,18 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
 from tallystick.services.iso.interbank.gateway_descriptor import CARD, Card, check_card
-from tallystick.services.iso.interbank.root_keys import Roots
+from tallystick.services.iso.interbank.root_keys import RootKeySource
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 
 
-class Cards:
+class DescriptorStore:
     """Verifies and stores the gateway descriptors of other banks."""
 
     def __init__(
         self,
         database: Database,
         digester: Digester,
-        roots: Roots,
+        roots: RootKeySource,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
@@ -53,7 +53,7 @@ class Cards:
         await self.check(card)
         await self._database.keep(_keep, card, True)
 
-    async def meet(self, card: Card) -> None:
+    async def store_received(self, card: Card) -> None:
         """Store a descriptor that was received from another gateway, without approving its address.
 
         Raises:
@@ -64,7 +64,7 @@ class Cards:
             await self._database.keep(_keep, card, False)
             self._newest[card.bank] = card.made_ms
 
-    async def to_call(self, bank: int) -> Card:
+    async def approved_descriptor(self, bank: int) -> Card:
         """Return the descriptor to use for connecting to a bank's gateway.
 
         Raises:

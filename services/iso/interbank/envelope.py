@@ -51,7 +51,7 @@ class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The sender's BIC, LEI, clearing system, member id and name."""
 
 
-class Passed(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class AnnouncedPayment(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The announcement of a payment that is about to be ordered, with its ISO 20022 message."""
 
     payment: IdBytes
@@ -83,7 +83,7 @@ class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The plaintext of an envelope."""
 
     version: Literal[1]
-    payments: Annotated[tuple[Passed, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
+    payments: Annotated[tuple[AnnouncedPayment, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
     notices: Annotated[tuple[Notice, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
 
 
@@ -100,7 +100,7 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     signature: SignatureBytes
 
 
-class Word(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class MessageAcknowledgement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The receiver's signed acknowledgement that it has stored a message durably."""
 
     taken_ms: TimeMs
@@ -108,7 +108,7 @@ class Word(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     signature: SignatureBytes
 
 
-class Taken(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class AcceptedMessage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The result for an accepted message. Resending the message gives the same result."""
 
     id: IdBytes
@@ -117,10 +117,10 @@ class Taken(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The message commitment that the payment must carry, or zeros for a notice."""
     salt: Bytes32
     """The salt of the first copy received, if the message was sent with different salts."""
-    word: Word
+    word: MessageAcknowledgement
 
 
-class NotTaken(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class RejectedMessage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The result for a message that was not accepted. Its payment must not be made."""
 
     id: IdBytes
@@ -133,8 +133,8 @@ class Answer(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The receiver's response to an envelope. Each message appears in one of the two lists."""
 
     version: Literal[1]
-    taken: Annotated[tuple[Taken, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
-    not_taken: Annotated[tuple[NotTaken, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
+    taken: Annotated[tuple[AcceptedMessage, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
+    not_taken: Annotated[tuple[RejectedMessage, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
     card: Card | None
     """The receiver's newest descriptor, if the envelope was encrypted to an earlier key."""
 
@@ -165,7 +165,7 @@ def seal(batch: Batch, own: Card, signing: Ed25519PrivateKey, to: Card) -> bytes
     return ENVELOPE.encode(structs.replace(sealed, signature=signing.sign(_signed(sealed))))
 
 
-def opened(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
+def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
     """Verify and decrypt an envelope. `keys` maps the receiver's public keys to its private keys.
 
     Raises:
@@ -198,24 +198,26 @@ def opened(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
     return batch
 
 
-def word_for(
+def sign_acknowledgement(
     sender: Card, receiver: Card, id_: bytes, root: bytes, now_ms: int, signing: Ed25519PrivateKey
-) -> Word:
+) -> MessageAcknowledgement:
     """Sign the receiver's acknowledgement that it has stored a message."""
-    said = said_of(sender.chain, sender.bank, receiver.bank, id_, root, now_ms)
-    return Word(now_ms, receiver.signing_key, signing.sign(said))
+    said = acknowledgement_digest(sender.chain, sender.bank, receiver.bank, id_, root, now_ms)
+    return MessageAcknowledgement(now_ms, receiver.signing_key, signing.sign(said))
 
 
-def is_genuine(word: Word, chain: int, sender: int, receiver: int, id_: bytes, root: bytes) -> bool:
+def is_valid_acknowledgement(
+    word: MessageAcknowledgement, chain: int, sender: int, receiver: int, id_: bytes, root: bytes
+) -> bool:
     """Return whether an acknowledgement's signature is valid for the key that it names.
 
     The caller must check that key against the receiver's gateway descriptor.
     """
-    said = said_of(chain, sender, receiver, id_, root, word.taken_ms)
+    said = acknowledgement_digest(chain, sender, receiver, id_, root, word.taken_ms)
     return verify_vote(word.signing_key, said, word.signature)
 
 
-def said_of(
+def acknowledgement_digest(
     chain: int, sender: int, receiver: int, id_: bytes, root: bytes, taken_ms: int
 ) -> bytes:
     """Return the 32-byte digest that a gateway signs to acknowledge a message."""
@@ -224,10 +226,10 @@ def said_of(
 
 def _info(envelope: Envelope) -> bytes:
     card = envelope.card
-    return bound_to(card.chain, card.bank, envelope.to, envelope.sealing_key)
+    return hpke_info(card.chain, card.bank, envelope.to, envelope.sealing_key)
 
 
-def bound_to(chain: int, sender: int, receiver: int, sealing_key: bytes) -> bytes:
+def hpke_info(chain: int, sender: int, receiver: int, sealing_key: bytes) -> bytes:
     """Return the HPKE `info` value, which binds an envelope to the network, both banks and the
     key.
     """

@@ -112,7 +112,7 @@ def signers_of(card: Card, digester: Digester, keys: Collection[bytes]) -> set[b
     return {key for key in keys for each in card.signatures if verify_spend(key, digest, each)}
 
 
-def joined(one: Card, other: Card) -> Card:
+def merge_descriptor_signatures(one: Card, other: Card) -> Card:
     """Merge the signatures of two copies of a descriptor, raising `Refused` if their contents
     differ.
     """

@@ -40,7 +40,7 @@ class _File(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class HubKeys:
+class GatewayKeys:
     """A gateway's private keys, indexed by public key, newest first."""
 
     opening: dict[bytes, X25519PrivateKey]
@@ -52,7 +52,7 @@ class HubKeys:
         return next(iter(self.opening)), next(iter(self.signing))
 
     @classmethod
-    def load(cls, path: Path) -> "HubKeys":
+    def load(cls, path: Path) -> "GatewayKeys":
         """Load the key file, raising `OperationalError` if it is invalid or accessible to other
         users.
         """

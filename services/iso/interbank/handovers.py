@@ -12,7 +12,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from tallystick.services.iso.interbank.sender import AGAIN, Handed, NotHanded, Passing, Told
+from tallystick.services.iso.interbank.sender import (
+    AGAIN,
+    DeliveryFailure,
+    InterbankSender,
+    OutboundNotice,
+    OutboundPayment,
+)
 
 WAIT_S: Final = 2.0
 """How long the caller waits for a call, plus `WAIT_PER_MESSAGE_S` for each message in it."""
@@ -20,30 +26,34 @@ WAIT_PER_MESSAGE_S: Final = 0.01
 KEPT_S: Final = 180.0
 """How long after the start of a background call its results may be used."""
 
-_SLOW: Final = NotHanded(AGAIN, "its gateway has not responded yet")
+_SLOW: Final = DeliveryFailure(AGAIN, "its gateway has not responded yet")
 
 M = TypeVar("M")
 R = TypeVar("R")
 
 
 class Handovers:
-    """Wraps `Passing` so that a slow gateway cannot block the caller. Call `close` when done."""
+    """Wraps `InterbankSender` so that a slow gateway cannot block the caller. Call `close` when done."""
 
-    def __init__(self, passing: Passing, wait_s: float = WAIT_S) -> None:
+    def __init__(self, passing: InterbankSender, wait_s: float = WAIT_S) -> None:
         self._passing = passing
-        self._payments = _Calls[Handed, bytes](wait_s, lambda it: (it.payment, it.payee))
-        self._notices = _Calls[Told, None](wait_s, lambda it: (it.notice, it.about))
+        self._payments = _Calls[OutboundPayment, bytes](wait_s, lambda it: (it.payment, it.payee))
+        self._notices = _Calls[OutboundNotice, None](wait_s, lambda it: (it.notice, it.about))
 
-    async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]:
-        """Send payment messages like `Passing.hand_over`, but stop waiting if the gateway is
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]:
+        """Send payment messages like `InterbankSender.hand_over`, but stop waiting if the gateway is
         slow.
         """
         # A later attempt signs a later deadline, and the receiver must still keep the message then.
         extended = [replace(it, until_ms=it.until_ms + int(KEPT_S * 1_000)) for it in payments]
         return await self._payments.run(bank, extended, partial(self._passing.hand_over, bank))
 
-    async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]:
-        """Send notices like `Passing.tell`, but stop waiting if the gateway is slow."""
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]:
+        """Send notices like `InterbankSender.tell`, but stop waiting if the gateway is slow."""
         return await self._notices.run(bank, notices, partial(self._passing.tell, bank))
 
     async def close(self) -> None:
@@ -55,23 +65,23 @@ class Handovers:
 
 
 class _Calls(Generic[M, R]):
-    """The calls for one kind of message `M`, whose result is `R` or `NotHanded`."""
+    """The calls for one kind of message `M`, whose result is `R` or `DeliveryFailure`."""
 
     def __init__(self, wait_s: float, key_of: Callable[[M], Hashable]) -> None:
         self._wait_s = wait_s
         self._key_of = key_of
-        self.running: set[asyncio.Future[list[R | NotHanded]]] = set()
-        self._overdue: dict[asyncio.Future[list[R | NotHanded]], int] = {}
+        self.running: set[asyncio.Future[list[R | DeliveryFailure]]] = set()
+        self._overdue: dict[asyncio.Future[list[R | DeliveryFailure]], int] = {}
         """The bank of each call that continues in the background."""
-        self._results: dict[Hashable, tuple[float, R | NotHanded]] = {}
+        self._results: dict[Hashable, tuple[float, R | DeliveryFailure]] = {}
         """Results of background calls by message, each with the time when it expires."""
 
     async def run(
         self,
         bank: int,
         messages: Sequence[M],
-        call: Callable[[Sequence[M]], Awaitable[list[R | NotHanded]]],
-    ) -> list[R | NotHanded]:
+        call: Callable[[Sequence[M]], Awaitable[list[R | DeliveryFailure]]],
+    ) -> list[R | DeliveryFailure]:
         """Return a result for each message, in order."""
         now_s = time.monotonic()
         self._results = {key: kept for key, kept in self._results.items() if kept[0] > now_s}
@@ -91,7 +101,10 @@ class _Calls(Generic[M, R]):
         return [found.get(key, _SLOW) for key in keys]
 
     def _collect(
-        self, keys: Sequence[Hashable], until_s: float, task: asyncio.Future[list[R | NotHanded]]
+        self,
+        keys: Sequence[Hashable],
+        until_s: float,
+        task: asyncio.Future[list[R | DeliveryFailure]],
     ) -> None:
         del self._overdue[task]
         if not task.cancelled():

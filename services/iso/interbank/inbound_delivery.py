@@ -15,21 +15,21 @@ import structlog
 from sqlalchemy import Connection, select
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.status_writer import Writer, passed_on
+from tallystick.network.iso20022.status_writer import Writer, forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.read_snapshot import Books, Look
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.app_header import header_from
-from tallystick.services.iso.interbank.envelope import Notice, Passed
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.interbank.store import Key, Row, State, row_of
 from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.message_ids import answer_number
+from tallystick.services.iso.message_ids import response_message_id
 from tallystick.services.personal_data.vault import Vault
 
-TOGETHER_MAX: Final = 500
+DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""
 EVERY_S: Final = 0.5
 """Interval between two polls for settled payments."""
@@ -41,7 +41,7 @@ FORGET_EVERY_MS: Final = 60_000
 log = structlog.get_logger("iso")
 
 
-class Received(Protocol):
+class DeliveryFolder(Protocol):
     """The folder from which the bank's payment hub collects messages. See `Folder`."""
 
     def stage(self, files: Mapping[str, bytes]) -> None: ...
@@ -49,7 +49,7 @@ class Received(Protocol):
     def discard_all_but(self, names: Collection[str]) -> None: ...
 
 
-class Settled(NamedTuple):
+class SettledInboundPayment(NamedTuple):
     """A settled payment that carries the commitment of a stored message."""
 
     row: Row
@@ -61,18 +61,18 @@ class Settled(NamedTuple):
     id: bytes
 
 
-Dispute = Callable[[Settled], None]
+Dispute = Callable[[SettledInboundPayment], None]
 """Callback for a settled payment that does not match the message it commits to."""
 
 
-class Arriving:
+class InboundDelivery:
     """Polls for settled incoming payments and delivers their messages. Use one per process."""
 
     def __init__(
         self,
         books: Books,
         vault: Vault,
-        folder: Received,
+        folder: DeliveryFolder,
         by: Writer,
         dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
@@ -98,7 +98,7 @@ class Arriving:
         while True:
             began_s = time.monotonic()
             try:
-                if await self.look() == TOGETHER_MAX:
+                if await self.look() == DELIVERY_BATCH_MAX:
                     continue
                 pause_s = max(EVERY_S, time.monotonic() - began_s)
             except (OperationalError, Refused, OSError) as error:
@@ -109,7 +109,7 @@ class Arriving:
             await asyncio.sleep(pause_s)
 
     async def look(self) -> int:
-        """Deliver the messages of up to `TOGETHER_MAX` settled payments, and return their count.
+        """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their count.
 
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """
@@ -130,7 +130,7 @@ class Arriving:
         files: dict[Key, bytes] = {}
         others: list[Key] = []
         for each, message in zip(settled, messages, strict=False):
-            if isinstance(message, Passed) and _agree(each, message):
+            if isinstance(message, AnnouncedPayment) and _matches_announcement(each, message):
                 files[each.row.key] = self._file(each.row.key, message)
             elif each.row.state != State.DISPUTED:
                 others.append(each.row.key)
@@ -153,11 +153,13 @@ class Arriving:
             self._forgotten_ms = ledger_ms
         return len(files)
 
-    def _file(self, key: Key, message: Passed | Notice) -> bytes:
+    def _file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""
         header = header_from(message.head, message.name)
         now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
-        return passed_on(self._by, message.document, header, now, answer_number(key.raw, "got"))
+        return forwarded_file(
+            self._by, message.document, header, now, response_message_id(key.raw, "got")
+        )
 
     async def _publish(self, keys: Sequence[Key]) -> None:
         if keys:
@@ -166,7 +168,7 @@ class Arriving:
             self.delivered += len(keys)
 
 
-def _agree(settled: Settled, message: Passed) -> bool:
+def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPayment) -> bool:
     """Return whether a settled payment matches its announcement.
 
     The announcement was checked against the message when it was received.
@@ -181,7 +183,7 @@ def _name(key: Key) -> str:
     return f"{key.id.hex()}-{key.bank}.xml"
 
 
-def _settled(look: Look) -> tuple[list[Settled], int]:
+def _settled(look: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
     """Return settled payments whose messages await delivery, and the latest indexed block's
     time.
     """
@@ -208,10 +210,10 @@ def _settled(look: Look) -> tuple[list[Settled], int]:
         .join(look.tables.assets, assets.number == payments.asset)
         .where(*waits, payments.status == int(Status.SETTLED))
         .order_by(PASSED.c.state)
-        .limit(TOGETHER_MAX)
+        .limit(DELIVERY_BATCH_MAX)
     )
     settled = [
-        Settled(row_of(row), place_at(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
+        SettledInboundPayment(row_of(row), place_at(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
         for row in found
     ]  # fmt: skip
     return settled, look.as_of.time_ms
@@ -230,5 +232,5 @@ def _notices(connection: Connection) -> list[Row]:
         PASSED.c.state == int(State.WAITS),
         PASSED.c.root == ZERO,
     )
-    found = connection.execute(select(PASSED).where(*waits).limit(TOGETHER_MAX))
+    found = connection.execute(select(PASSED).where(*waits).limit(DELIVERY_BATCH_MAX))
     return [row_of(row) for row in found]

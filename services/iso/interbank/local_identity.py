@@ -7,12 +7,12 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.iso.interbank.gateway_descriptor import Card, card_from_bytes
-from tallystick.services.iso.interbank.gateway_keys import HubKeys
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys
 
-MAKE = "create one with `tallystick iso card`"
+CREATE_DESCRIPTOR_HINT = "create one with `tallystick iso card`"
 
 
-class OwnHub:
+class LocalGateway:
     """This gateway's own descriptor and private keys."""
 
     def __init__(self, card: Path, keys: Path) -> None:
@@ -41,7 +41,7 @@ class OwnHub:
         if self._stamps() != self._read_at:
             self._card, self._keys = self._both()
 
-    def _both(self) -> tuple[Card, HubKeys]:
+    def _both(self) -> tuple[Card, GatewayKeys]:
         stamps = self._stamps()
         card_file, keys_file = self._files
         try:
@@ -49,15 +49,15 @@ class OwnHub:
         except OSError as error:
             raise OperationalError(
                 f"{card_file}: {error.strerror}; other banks need a gateway descriptor to "
-                f"reach this gateway: {MAKE}"
+                f"reach this gateway: {CREATE_DESCRIPTOR_HINT}"
             ) from None
         except Refused as refused:
             raise OperationalError(f"{card_file}: {refused.detail}") from None
-        keys = HubKeys.load(keys_file)
+        keys = GatewayKeys.load(keys_file)
         if card.signing_key not in keys.signing or card.sealing_key not in keys.opening:
             raise OperationalError(
                 f"{keys_file} does not contain the keys of {card_file}, so a new descriptor is "
-                f"needed: {MAKE}"
+                f"needed: {CREATE_DESCRIPTOR_HINT}"
             )
         self._read_at = stamps
         return card, keys

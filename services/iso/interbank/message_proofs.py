@@ -10,14 +10,14 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.block_store.receipts import receipt_at
 from tallystick.services.books.cursor import place_at
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store
-from tallystick.services.iso.interbank.envelope import Passed
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.interbank.store import Key, Row, Side
 from tallystick.services.personal_data.vault import Vault
 
 
-def prove(look: Look, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
+def prove(look: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
     """Return a message proof for the first of the 32-byte `ids` that has a message and has settled.
 
     Raises:
@@ -34,7 +34,7 @@ def prove(look: Look, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
         if position is None:
             continue
         (message,) = store.unsealed(vault, [row])
-        if not isinstance(message, Passed):
+        if not isinstance(message, AnnouncedPayment):
             raise Refused(
                 RejectReason.NOT_FOUND,
                 "the message is unreadable because one of its data subjects has been erased",
@@ -47,7 +47,7 @@ def prove(look: Look, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
     )
 
 
-def _rows(look: Look, ids: Sequence[bytes]) -> list[Row]:
+def _rows(look: ReadSnapshot, ids: Sequence[bytes]) -> list[Row]:
     """Return the stored messages with these ids, for all banks and both directions."""
     banks = [bank.id for bank in look.genesis.participants]
     keys = [Key(side, bank, id_) for id_ in ids for side in Side for bank in banks]

@@ -19,21 +19,21 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.money import decimals_of, format_amount
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.interbank.envelope import Notice, NotTaken, Passed
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
 from tallystick.services.iso.interbank.travel_rule import missing_in
 
 PAYMENTS: Final = (CustomerTransfer, BankTransfer, Return)
 """The message types that instruct a single interbank payment."""
 
 
-def refusal(id_: bytes, code: str, sentence: str) -> NotTaken:
+def refusal(id_: bytes, code: str, sentence: str) -> RejectedMessage:
     """Build the rejection of one message, truncating the text to the protocol's limit."""
-    return NotTaken(id_, code, sentence[: bounds.SENTENCE_LENGTH_MAX])  # type: ignore[arg-type]
+    return RejectedMessage(id_, code, sentence[: bounds.SENTENCE_LENGTH_MAX])  # type: ignore[arg-type]
 
 
-def judge(
-    passed: Passed, exponents: Mapping[str, int], now_ms: int
-) -> tuple[Message | None, NotTaken | None]:
+def validate_announced_payment(
+    passed: AnnouncedPayment, exponents: Mapping[str, int], now_ms: int
+) -> tuple[Message | None, RejectedMessage | None]:
     """Validate an announced payment, and return (message, None) or (None, rejection).
 
     `exponents` maps each asset to its number of decimal places in the genesis document.
@@ -53,12 +53,12 @@ def judge(
     if missing := missing_in(content):
         sentence = "; ".join(each.sentence for each in missing)
         return None, refusal(passed.payment, missing[0].code, sentence)
-    if other := _other_money(content.amount, passed, exponents):
+    if other := _amount_mismatch(content.amount, passed, exponents):
         return None, refusal(passed.payment, "AM09", other)
     return message, None
 
 
-def judge_notice(notice: Notice) -> tuple[Message | None, NotTaken | None]:
+def validate_notice(notice: Notice) -> tuple[Message | None, RejectedMessage | None]:
     """Validate a notice, and return (message, None) or (None, rejection)."""
     message, fault = _message(notice.notice, notice.name, notice.document)
     if message is not None and not isinstance(message.content, Recall | RecallResolution):
@@ -68,7 +68,9 @@ def judge_notice(notice: Notice) -> tuple[Message | None, NotTaken | None]:
     return message, fault
 
 
-def _message(id_: bytes, name: str, document: bytes) -> tuple[Message | None, NotTaken | None]:
+def _message(
+    id_: bytes, name: str, document: bytes
+) -> tuple[Message | None, RejectedMessage | None]:
     try:
         messages = read([document])
     except Unreadable as error:
@@ -81,7 +83,7 @@ def _message(id_: bytes, name: str, document: bytes) -> tuple[Message | None, No
     return message, None
 
 
-def _other_money(amount: Amount, passed: Passed, exponents: Mapping[str, int]) -> str:
+def _amount_mismatch(amount: Amount, passed: AnnouncedPayment, exponents: Mapping[str, int]) -> str:
     """Describe how the message's amount differs from the payment's, or return "" if they are equal.
 
     The asset's number of decimal places may differ from ISO 4217.

@@ -8,7 +8,7 @@ from sqlalchemy import Connection, select
 from tallystick.network.iso20022.values import Content
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.data_subjects import Originals, uetrs_about
+from tallystick.services.iso.data_subjects import Originals, referenced_uetrs
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.message_ids import payment_ids
@@ -21,7 +21,7 @@ async def originals_of(database: Database, contents: Iterable[Content | None]) -
 
     Payments that are not in the store are omitted.
     """
-    uetrs = {uetr for each in contents if each is not None for uetr in uetrs_about(each)}
+    uetrs = {uetr for each in contents if each is not None for uetr in referenced_uetrs(each)}
     return await database.read(_people, uetrs) if uetrs else {}
 
 

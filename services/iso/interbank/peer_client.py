@@ -12,7 +12,7 @@ import aiohttp
 
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.gateway_descriptor import Card
-from tallystick.wallet.transport.http import body_of, silence_of
+from tallystick.wallet.transport.http import body_of, describe_connection_error
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 PATH: Final = "/v1/iso20022/passed"
@@ -24,11 +24,11 @@ ANSWER_S: Final = 30.0
 PROBLEM_LENGTH_MAX: Final = 300
 
 
-class Silent(Exception):
+class GatewayUnavailable(Exception):
     """The other gateway gave no valid response, so it is unknown whether it stored the messages."""
 
 
-class Calls:
+class GatewayClient:
     """A pool of connections to other banks' gateways."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Calls:
         self._contexts: dict[bytes, ssl.SSLContext] = {}
 
     async def hand(self, card: Card, envelope: bytes) -> bytes:
-        """Post an envelope and return the response body, raising `Silent` on any failure."""
+        """Post an envelope and return the response body, raising `GatewayUnavailable` on any failure."""
         try:
             async with self._opened().post(
                 card.url + PATH,
@@ -48,11 +48,15 @@ class Calls:
                 body = await body_of(response, bounds.ANSWER_BYTES_MAX)
                 status = response.status
         except (aiohttp.ClientError, OSError, TimeoutError, ssl.SSLError) as error:
-            raise Silent(f"cannot reach {card.url}: {silence_of(error)}") from None
+            raise GatewayUnavailable(
+                f"cannot reach {card.url}: {describe_connection_error(error)}"
+            ) from None
         if body is None:
-            raise Silent(f"the response from {card.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes")
+            raise GatewayUnavailable(
+                f"the response from {card.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes"
+            )
         if status != 200:
-            raise Silent(f"{card.url} returned HTTP {status}{_told(body)}")
+            raise GatewayUnavailable(f"{card.url} returned HTTP {status}{_error_detail(body)}")
         return body
 
     async def close(self) -> None:
@@ -79,7 +83,7 @@ class Calls:
         return self._contexts[key_hash]
 
 
-def _told(body: bytes) -> str:
+def _error_detail(body: bytes) -> str:
     """Return the `detail` of an error response as a suffix for an error message, or ""."""
     import msgspec
 

@@ -10,12 +10,12 @@ from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.interbank.store import KIND, PURPOSE, Side
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.subject_reassignment import new_people
-from tallystick.services.personal_data.record_kinds import Kind, Record, Separation, Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Record, Separation
 from tallystick.services.personal_data.tables import linked, relink
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator[Record]:
+def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
     keys = [store.key_from(raw) for raw in sorted(linked(connection, KIND, somebody.ids))]
     rows = sorted(store.found(connection, keys).values(), key=lambda row: row.word.taken_ms)
     for row, message in zip(rows, store.unsealed(vault, rows), strict=True):
@@ -33,7 +33,7 @@ def _about(connection: Connection, vault: Vault, somebody: Somebody) -> Iterator
         yield Record(row.word.taken_ms, says)
 
 
-def _erase(connection: Connection, somebody: Somebody) -> int:
+def _erase(connection: Connection, somebody: DataSubject) -> int:
     keys = linked(connection, KIND, somebody.ids)
     store.delete_rows(connection, keys)
     return len(keys)

@@ -23,30 +23,34 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank import bounds, store
-from tallystick.services.iso.interbank.account_check import Directory, others
-from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.iso.interbank.account_check import Directory, account_mismatches
+from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     ENVELOPE,
+    AcceptedMessage,
+    AnnouncedPayment,
     Answer,
     Batch,
     Notice,
-    NotTaken,
-    Passed,
-    Taken,
-    opened,
-    word_for,
+    RejectedMessage,
+    open_envelope,
+    sign_acknowledgement,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import Card
-from tallystick.services.iso.interbank.local_identity import OwnHub
-from tallystick.services.iso.interbank.message_validation import judge, judge_notice, refusal
+from tallystick.services.iso.interbank.local_identity import LocalGateway
+from tallystick.services.iso.interbank.message_validation import (
+    refusal,
+    validate_announced_payment,
+    validate_notice,
+)
 from tallystick.services.iso.interbank.original_payments import originals_of
 from tallystick.services.iso.interbank.store import Key, New, Row, Side, State
 from tallystick.services.personal_data.vault import Vault
 
-TOGETHER_MAX: Final = 4
+CONCURRENT_ENVELOPES_MAX: Final = 4
 """Maximum number of envelopes processed concurrently. Others wait."""
-READ_TOGETHER_MAX: Final = 32
+CONCURRENT_READS_MAX: Final = 32
 """Maximum number of envelopes read concurrently. The sender is unknown until one is complete."""
 READ_S: Final = 15.0
 """Timeout for reading one envelope."""
@@ -56,19 +60,19 @@ FULL: Final = (
 )
 ANOTHER: Final = "a different message was already accepted for this payment"
 
-Judged = tuple[Passed | Notice, Message]
+ValidatedMessage = tuple[AnnouncedPayment | Notice, Message]
 """A received message and its parsed form."""
 
 
-class Taking:
+class EnvelopeReceiver:
     """Receives envelopes from other banks' gateways. `handle` serves `POST` at
     `peer_client.PATH`.
     """
 
     def __init__(
         self,
-        own: OwnHub,
-        cards: Cards,
+        own: LocalGateway,
+        cards: DescriptorStore,
         books: Books,
         vault: Vault,
         directory: Directory,
@@ -81,8 +85,8 @@ class Taking:
         self._directory = directory
         self._clock_ms = clock_ms
         self._exponents = {each.code: each.exponent for each in books.genesis.assets}
-        self._reading = asyncio.Semaphore(READ_TOGETHER_MAX)
-        self._turns = asyncio.Semaphore(TOGETHER_MAX)
+        self._reading = asyncio.Semaphore(CONCURRENT_READS_MAX)
+        self._turns = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
 
     async def handle(self, request: web.Request) -> web.Response:
         """Read an envelope from an HTTP request, and respond with the result of `take`."""
@@ -119,14 +123,16 @@ class Taking:
                 f"the envelope is addressed to bank {envelope.to}, but this is the gateway of "
                 f"bank {own.bank}",
             )
-        await self._cards.meet(envelope.card)
-        batch = await asyncio.to_thread(opened, envelope, self._own.opening)
+        await self._cards.store_received(envelope.card)
+        batch = await asyncio.to_thread(open_envelope, envelope, self._own.opening)
         sound, wrong = await asyncio.to_thread(self._judged, batch)
         sender = envelope.card
-        paying = [(each, its) for each, its in sound if isinstance(each, Passed)]
-        wrong |= await self._books.ask(others, sender.bank, own.bank, paying, self._directory)
+        paying = [(each, its) for each, its in sound if isinstance(each, AnnouncedPayment)]
+        wrong |= await self._books.ask(
+            account_mismatches, sender.bank, own.bank, paying, self._directory
+        )
         notices = [each for each, _ in sound if isinstance(each, Notice)]
-        wrong |= await self._books.database.read(_early, sender.bank, notices)
+        wrong |= await self._books.database.read(_unsettled_notices, sender.bank, notices)
         if await self._books.database.read(store.is_full, sender.bank):
             wrong = {_id(each): refusal(_id(each), "", FULL) for each, _ in sound} | wrong
         promised, twice = await self._keep(
@@ -136,17 +142,17 @@ class Taking:
         newer = own if envelope.sealing_key != own.sealing_key else None
         return ANSWER.encode(Answer(1, tuple(promised), tuple(wrong.values()), newer))
 
-    def _judged(self, batch: Batch) -> tuple[list[Judged], dict[bytes, NotTaken]]:
+    def _judged(self, batch: Batch) -> tuple[list[ValidatedMessage], dict[bytes, RejectedMessage]]:
         """Validate each message of a batch, and return the valid ones and the rejections."""
-        sound: list[Judged] = []
+        sound: list[ValidatedMessage] = []
         wrong = {}
         now_ms = self._clock_ms()
-        messages: tuple[Passed | Notice, ...] = (*batch.payments, *batch.notices)
+        messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *batch.notices)
         for each in messages:
-            if isinstance(each, Passed):
-                message, fault = judge(each, self._exponents, now_ms)
+            if isinstance(each, AnnouncedPayment):
+                message, fault = validate_announced_payment(each, self._exponents, now_ms)
             else:
-                message, fault = judge_notice(each)
+                message, fault = validate_notice(each)
             if fault is not None:
                 wrong[_id(each)] = fault
             elif message is not None:
@@ -154,8 +160,8 @@ class Taking:
         return sound, wrong
 
     async def _keep(
-        self, sender: Card, own: Card, sound: Sequence[Judged]
-    ) -> tuple[list[Taken], dict[bytes, NotTaken]]:
+        self, sender: Card, own: Card, sound: Sequence[ValidatedMessage]
+    ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
         """Store messages durably, and return their acknowledgements and any rejections.
 
         A repeated message keeps its original acknowledgement. A different message with the same id
@@ -170,21 +176,21 @@ class Taking:
         there = await self._books.database.keep(_keep, rows)
         earlier = [there[row.key] for row in rows if there[row.key].sealed != row.sealed]
         kept = await asyncio.to_thread(self._opened, earlier)
-        promised: list[Taken] = []
-        wrong: dict[bytes, NotTaken] = {}
+        promised: list[AcceptedMessage] = []
+        wrong: dict[bytes, RejectedMessage] = {}
         for each in new:
             id_, row, message = each.key.id, there[each.key], kept.get(each.key, each.message)
-            if message is None or not _says_the_same(message, each.message):
+            if message is None or not _is_same_message(message, each.message):
                 wrong[id_] = refusal(id_, "AM05", ANOTHER)
                 continue
             word = row.word
             # re-sign the acknowledgement with the current key
             if word.signing_key != own.signing_key:
-                word = word_for(sender, own, id_, row.root, word.taken_ms, signing)
-            promised.append(Taken(id_, row.root, _salt(message), word))  # type: ignore[arg-type]
+                word = sign_acknowledgement(sender, own, id_, row.root, word.taken_ms, signing)
+            promised.append(AcceptedMessage(id_, row.root, _salt(message), word))  # type: ignore[arg-type]
         return promised, wrong
 
-    def _opened(self, rows: Sequence[Row]) -> dict[Key, Passed | Notice | None]:
+    def _opened(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:
         """Decrypt stored messages. A value is None if one of its data subjects has been erased."""
         return dict(zip((row.key for row in rows), store.unsealed(self._vault, rows), strict=True))
 
@@ -200,7 +206,9 @@ def _keep(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
     return there
 
 
-def _early(connection: Connection, sender: int, notices: Sequence[Notice]) -> dict[bytes, NotTaken]:
+def _unsettled_notices(
+    connection: Connection, sender: int, notices: Sequence[Notice]
+) -> dict[bytes, RejectedMessage]:
     """Reject notices about payments that have not settled between the two banks.
 
     A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
@@ -227,35 +235,35 @@ def _early(connection: Connection, sender: int, notices: Sequence[Notice]) -> di
 def _new(
     sender: Card,
     own: Card,
-    message: Passed | Notice,
+    message: AnnouncedPayment | Notice,
     read: Message,
     now_ms: int,
     signing: Ed25519PrivateKey,
 ) -> New:
     """Build the record and the signed acknowledgement for a newly received message."""
     id_, root, until_ms = _id(message), ZERO, now_ms
-    if isinstance(message, Passed):
+    if isinstance(message, AnnouncedPayment):
         root, until_ms = message_root(message.salt, read.content_hash), message.until_ms
     if read.content is None:
         broken("an invalid message passed validation", name=read.name)
-    word = word_for(sender, own, id_, root, now_ms, signing)
+    word = sign_acknowledgement(sender, own, id_, root, now_ms, signing)
     key = Key(Side.GOT, sender.bank, id_)
     return New(key, root, read.content, message, word, until_ms, State.WAITS)
 
 
-def _says_the_same(one: Passed | Notice, other: Passed | Notice) -> bool:
+def _is_same_message(one: AnnouncedPayment | Notice, other: AnnouncedPayment | Notice) -> bool:
     """Return whether two messages are equal, ignoring a payment's salt, deadline and header."""
-    if isinstance(one, Passed) and isinstance(other, Passed):
+    if isinstance(one, AnnouncedPayment) and isinstance(other, AnnouncedPayment):
         other = structs.replace(other, salt=one.salt, until_ms=one.until_ms, head=one.head)
     return one == other
 
 
-def _id(message: Passed | Notice) -> bytes:
-    return message.payment if isinstance(message, Passed) else message.notice
+def _id(message: AnnouncedPayment | Notice) -> bytes:
+    return message.payment if isinstance(message, AnnouncedPayment) else message.notice
 
 
-def _salt(message: Passed | Notice) -> bytes:
-    return message.salt if isinstance(message, Passed) else ZERO
+def _salt(message: AnnouncedPayment | Notice) -> bytes:
+    return message.salt if isinstance(message, AnnouncedPayment) else ZERO
 
 
 async def _body(request: web.Request) -> bytes:

@@ -11,7 +11,7 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.reads.node_reader import Balance
 
-REMEMBERED_S: Final = 60.0
+ROOT_KEYS_CACHE_S: Final = 60.0
 """Cache lifetime. A descriptor may remain valid for this long after its signing keys are
 replaced.
 """
@@ -24,7 +24,7 @@ class RootKeys(NamedTuple):
     threshold: int
 
 
-class Roots(Protocol):
+class RootKeySource(Protocol):
     """A source of the current keys of banks' root accounts."""
 
     async def of(self, bank: int) -> RootKeys:
@@ -37,7 +37,7 @@ class Roots(Protocol):
         ...
 
 
-class Reads(Protocol):
+class AccountReader(Protocol):
     """The part of a wallet that is needed to read an account."""
 
     terms: Terms
@@ -49,7 +49,10 @@ class LedgerRoots:
     """Reads the keys of root accounts from the ledger, with proofs, and caches them."""
 
     def __init__(
-        self, wallet: Reads, banks: frozenset[int], clock_s: Callable[[], float] = time.monotonic
+        self,
+        wallet: AccountReader,
+        banks: frozenset[int],
+        clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         """Set up the lookup. `banks` are the participant ids in the genesis document."""
         self._wallet = wallet
@@ -61,7 +64,7 @@ class LedgerRoots:
         if bank not in self._banks:
             raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
         read_s, keys = self._known.get(bank, (float("-inf"), None))
-        if keys is not None and self._clock_s() - read_s < REMEMBERED_S:
+        if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
             return keys
         root = self._wallet.terms.root_account(ParticipantId(bank))
         try:

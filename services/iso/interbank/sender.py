@@ -26,30 +26,30 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
 from tallystick.services.iso.interbank import bounds, store
 from tallystick.services.iso.interbank.app_header import head_of
-from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
+    AcceptedMessage,
+    AnnouncedPayment,
     Answer,
     Batch,
     Notice,
-    Passed,
-    Taken,
-    is_genuine,
+    is_valid_acknowledgement,
     seal,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import Card
-from tallystick.services.iso.interbank.local_identity import OwnHub
+from tallystick.services.iso.interbank.local_identity import LocalGateway
 from tallystick.services.iso.interbank.original_payments import originals_of
-from tallystick.services.iso.interbank.peer_client import Calls, Silent
+from tallystick.services.iso.interbank.peer_client import GatewayClient, GatewayUnavailable
 from tallystick.services.iso.interbank.store import Key, New, Side, State
 from tallystick.services.iso.interbank.travel_rule import missing_in
 from tallystick.services.personal_data.vault import Vault
 
-T = TypeVar("T", Passed, Notice)
+T = TypeVar("T", AnnouncedPayment, Notice)
 
 
 @dataclass(frozen=True, slots=True)
-class Handed:
+class OutboundPayment:
     """An outgoing payment and its message (pacs.008, pacs.009 or pacs.004), before it is
     submitted.
     """
@@ -70,7 +70,7 @@ class Handed:
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class OutboundNotice:
     """An outgoing message, such as a recall, that refers to a settled payment."""
 
     notice: bytes
@@ -81,7 +81,7 @@ class Told:
 
 
 @dataclass(frozen=True, slots=True)
-class NotHanded:
+class DeliveryFailure:
     """Why a message was not delivered to the other bank. Its payment must not be submitted."""
 
     code: str
@@ -98,33 +98,39 @@ AGAIN: Final = ""
 """The reason code of a temporary failure."""
 
 
-class Passing:
+class InterbankSender:
     """Sends messages to other banks' gateways. Use one per process, and call `close` when done."""
 
-    def __init__(self, own: OwnHub, cards: Cards, database: Database, vault: Vault) -> None:
+    def __init__(
+        self, own: LocalGateway, cards: DescriptorStore, database: Database, vault: Vault
+    ) -> None:
         self._own = own
         self._cards = cards
         self._database = database
         self._vault = vault
-        self.calls = Calls()
+        self.calls = GatewayClient()
 
-    async def hand_over(self, bank: int, payments: Sequence[Handed]) -> list[bytes | NotHanded]:
+    async def hand_over(
+        self, bank: int, payments: Sequence[OutboundPayment]
+    ) -> list[bytes | DeliveryFailure]:
         """Send any number of payment messages to a bank, and return a commitment or failure for
         each.
 
         The commitment goes into the transaction's `payload_root` (`request` in a Payment).
         """
-        given = {each.payment: _lacks(each) or _passed(each) for each in payments}
-        ready = [each for each in given.values() if isinstance(each, Passed)]
-        ends: dict[bytes, bytes | NotHanded] = {
-            id_: each for id_, each in given.items() if isinstance(each, NotHanded)
+        given = {each.payment: _precheck(each) or _passed(each) for each in payments}
+        ready = [each for each in given.values() if isinstance(each, AnnouncedPayment)]
+        ends: dict[bytes, bytes | DeliveryFailure] = {
+            id_: each for id_, each in given.items() if isinstance(each, DeliveryFailure)
         }
         said = {each.payment: _content(each.message) for each in payments}
         for some in _batches(ready):
             ends |= await self._hand(bank, Batch(1, some, ()), said)
         return [ends[each.payment] for each in payments]
 
-    async def tell(self, bank: int, notices: Sequence[Told]) -> list[NotHanded | None]:
+    async def tell(
+        self, bank: int, notices: Sequence[OutboundNotice]
+    ) -> list[DeliveryFailure | None]:
         """Send notices about settled payments to a bank, and return None or a failure for each."""
         large = {each.notice: _TOO_LARGE for each in notices if _is_large(each.message)}
         made = [
@@ -133,11 +139,11 @@ class Passing:
             if each.notice not in large
         ]  # fmt: skip
         said = {each.notice: _content(each.message) for each in notices}
-        ends: dict[bytes, bytes | NotHanded] = {**large}
+        ends: dict[bytes, bytes | DeliveryFailure] = {**large}
         for some in _batches(made):
             ends |= await self._hand(bank, Batch(1, (), some), said)
         found = [ends[each.notice] for each in notices]
-        return [each if isinstance(each, NotHanded) else None for each in found]
+        return [each if isinstance(each, DeliveryFailure) else None for each in found]
 
     async def close(self) -> None:
         """Close the connections."""
@@ -145,23 +151,23 @@ class Passing:
 
     async def _hand(
         self, bank: int, batch: Batch, said: dict[bytes, Content]
-    ) -> dict[bytes, bytes | NotHanded]:
+    ) -> dict[bytes, bytes | DeliveryFailure]:
         """Send one batch, record the acknowledgements, and return each message's commitment or
         failure.
         """
         ids = [*_sent(batch)]
         try:
-            card, own = await self._cards.to_call(bank), self._own.card
+            card, own = await self._cards.approved_descriptor(bank), self._own.card
             sealed = await asyncio.to_thread(seal, batch, own, self._own.signing, card)
             answer = ANSWER.decode(await self.calls.hand(card, sealed))
             if answer.card is not None and answer.card.bank == bank:
-                await self._cards.meet(answer.card)
+                await self._cards.store_received(answer.card)
                 card = answer.card
             ends = await asyncio.to_thread(_checked, batch, answer, own, card)
             await self._keep(bank, batch, answer, said)
-        except (Refused, Silent, OperationalError) as error:
+        except (Refused, GatewayUnavailable, OperationalError) as error:
             why = error.detail if isinstance(error, Refused) else str(error)
-            return dict.fromkeys(ids, NotHanded(AGAIN, why))
+            return dict.fromkeys(ids, DeliveryFailure(AGAIN, why))
         return ends
 
     async def _keep(
@@ -172,7 +178,7 @@ class Passing:
         new = []
         for each in answer.taken:
             message = sent[each.id]
-            if isinstance(message, Passed):
+            if isinstance(message, AnnouncedPayment):
                 message = structs.replace(message, salt=each.salt)
             key = Key(Side.GIVEN, bank, each.id)
             new.append(New(key, each.root, said[each.id], message, each.word, None, State.ENDED))
@@ -182,7 +188,7 @@ class Passing:
             await self._database.keep(store.renew, rows)
 
 
-_TOO_LARGE: Final = NotHanded(
+_TOO_LARGE: Final = DeliveryFailure(
     "FF01",
     f"the message exceeds the limit of {bounds.DOCUMENT_BYTES_MAX} bytes for interbank messages",
 )
@@ -192,20 +198,20 @@ def _is_large(message: Message) -> bool:
     return len(message.canonical) > bounds.DOCUMENT_BYTES_MAX
 
 
-def _lacks(payment: Handed) -> NotHanded | None:
+def _precheck(payment: OutboundPayment) -> DeliveryFailure | None:
     """Return a failure if the message is too large or lacks data that the travel rule requires."""
     if _is_large(payment.message):
         return _TOO_LARGE
     missing = missing_in(_content(payment.message))
     if not missing:
         return None
-    return NotHanded(missing[0].code, "; ".join(each.sentence for each in missing))
+    return DeliveryFailure(missing[0].code, "; ".join(each.sentence for each in missing))
 
 
-def _passed(payment: Handed) -> Passed:
+def _passed(payment: OutboundPayment) -> AnnouncedPayment:
     """Convert an outgoing payment to its wire format, with a fresh salt."""
     message = payment.message
-    return Passed(
+    return AnnouncedPayment(
         payment.payment,  # type: ignore[arg-type]
         payment.payer,  # type: ignore[arg-type]
         payment.payee,  # type: ignore[arg-type]
@@ -241,44 +247,48 @@ def _batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
         yield tuple(some)
 
 
-def _sent(batch: Batch) -> dict[bytes, Passed | Notice]:
+def _sent(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:
     """Return the messages of a batch, by id."""
-    sent: dict[bytes, Passed | Notice] = {each.payment: each for each in batch.payments}
+    sent: dict[bytes, AnnouncedPayment | Notice] = {each.payment: each for each in batch.payments}
     return sent | {each.notice: each for each in batch.notices}
 
 
-def _checked(batch: Batch, answer: Answer, own: Card, card: Card) -> dict[bytes, bytes | NotHanded]:
+def _checked(
+    batch: Batch, answer: Answer, own: Card, card: Card
+) -> dict[bytes, bytes | DeliveryFailure]:
     """Return each message's commitment or failure, raising `Refused` for an invalid
     acknowledgement.
     """
-    sent, ends = _sent(batch), dict[bytes, bytes | NotHanded]()
+    sent, ends = _sent(batch), dict[bytes, bytes | DeliveryFailure]()
     for refused in answer.not_taken:
-        ends[refused.id] = NotHanded(refused.code, refused.sentence)
+        ends[refused.id] = DeliveryFailure(refused.code, refused.sentence)
     for taken in answer.taken:
         message = sent.get(taken.id)
-        if message is None or not _is_promised(taken, message, own, card):
+        if message is None or not _is_acknowledged(taken, message, own, card):
             detail = (
                 f"the gateway of bank {card.bank} returned an acknowledgement that does not match "
                 "the message"
             )
             raise Refused(RejectReason.BAD_SIGNATURE, detail)
         ends[taken.id] = taken.root
-    silence = NotHanded(
+    silence = DeliveryFailure(
         AGAIN, f"the gateway of bank {card.bank} omitted this message from its response"
     )
     return {id_: ends.get(id_, silence) for id_ in sent}
 
 
-def _is_promised(taken: Taken, message: Passed | Notice, own: Card, card: Card) -> bool:
+def _is_acknowledged(
+    taken: AcceptedMessage, message: AnnouncedPayment | Notice, own: Card, card: Card
+) -> bool:
     """Return whether the receiving gateway has signed an acknowledgement of exactly this
     message.
     """
     root = ZERO
-    if isinstance(message, Passed):
+    if isinstance(message, AnnouncedPayment):
         root = message_root(taken.salt, content_hash(message.document))
     word = taken.word
     return (
         taken.root == root
         and word.signing_key == card.signing_key
-        and is_genuine(word, own.chain, own.bank, card.bank, taken.id, root)
+        and is_valid_acknowledgement(word, own.chain, own.bank, card.bank, taken.id, root)
     )

@@ -16,9 +16,13 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.iso.data_subjects import Originals, people_in
+from tallystick.services.iso.data_subjects import Originals, data_subjects_of
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.interbank.envelope import Notice, Passed, Word
+from tallystick.services.iso.interbank.envelope import (
+    AnnouncedPayment,
+    MessageAcknowledgement,
+    Notice,
+)
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.stored_messages import content_from
 from tallystick.services.personal_data.tables import link, unlink
@@ -31,9 +35,9 @@ PERSON_BYTES: Final = 16
 TOGETHER_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
 
-_PASSED: Final = Codec(Passed, bounds.ENVELOPE_BYTES_MAX)
+_PASSED: Final = Codec(AnnouncedPayment, bounds.ENVELOPE_BYTES_MAX)
 _NOTICE: Final = Codec(Notice, bounds.ENVELOPE_BYTES_MAX)
-_WORD: Final = Codec(Word, 256)
+_WORD: Final = Codec(MessageAcknowledgement, 256)
 _KEPT: Final = msgpack.Decoder(tuple[bytes, bytes])
 """Decodes a row's plaintext: the message in wire format and, for a received payment, its packed
 content, which avoids parsing the XML again.
@@ -89,7 +93,7 @@ class Row(NamedTuple):
     root: bytes
     people: tuple[PersonId, ...]
     sealed: bytes
-    word: Word
+    word: MessageAcknowledgement
     until_ms: int | None
     state: State
 
@@ -101,8 +105,8 @@ class New(NamedTuple):
     root: bytes
     content: Content
     """The parsed message, from which its data subjects are determined."""
-    message: Passed | Notice
-    word: Word
+    message: AnnouncedPayment | Notice
+    word: MessageAcknowledgement
     until_ms: int | None
     state: State
 
@@ -111,7 +115,9 @@ def rows_for(vault: Vault, new: Sequence[New], originals: Originals) -> list[Row
     """Encrypt messages into rows. This reads and writes keys, so call it outside the
     transaction.
     """
-    people = people_in(vault, [(each.content, each.message.document) for each in new], originals)
+    people = data_subjects_of(
+        vault, [(each.content, each.message.document) for each in new], originals
+    )
     sealed = vault.seal_many(
         (those, _packed(each), PURPOSE) for those, each in zip(people, new, strict=True)
     )
@@ -157,7 +163,7 @@ def renew(connection: Connection, rows: Sequence[Row]) -> None:
 def found(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
     """Return the existing rows for these keys."""
     rows = {}
-    for some in _together(keys):
+    for some in _key_chunks(keys):
         for each in connection.execute(select(PASSED).where(PASSED.c.key.in_(some))):
             row = row_of(each)
             rows[row.key] = row
@@ -179,19 +185,19 @@ def row_of(row: SqlRow[Any]) -> Row:
     )
 
 
-def unsealed(vault: Vault, rows: Sequence[Row]) -> list[Passed | Notice | None]:
+def unsealed(vault: Vault, rows: Sequence[Row]) -> list[AnnouncedPayment | Notice | None]:
     """Decrypt the messages of these rows, giving None where a data subject has been erased."""
     return [None if each is None else each[0] for each in _opened(vault, rows)]
 
 
-def payments_in(vault: Vault, rows: Sequence[Row]) -> list[tuple[Passed, Message] | None]:
+def payments_in(vault: Vault, rows: Sequence[Row]) -> list[tuple[AnnouncedPayment, Message] | None]:
     """Decrypt rows into (payment, parsed message) pairs, giving None for notices and erased
     messages.
     """
-    found: list[tuple[Passed, Message] | None] = []
+    found: list[tuple[AnnouncedPayment, Message] | None] = []
     for each in _opened(vault, rows):
         passed, packed = each or (None, b"")
-        if isinstance(passed, Passed):
+        if isinstance(passed, AnnouncedPayment):
             content = content_from(passed.name, packed, passed.document)
             found.append((passed, Message(passed.name, 0, None, content, passed.document)))
         else:
@@ -199,7 +205,9 @@ def payments_in(vault: Vault, rows: Sequence[Row]) -> list[tuple[Passed, Message
     return found
 
 
-def _opened(vault: Vault, rows: Sequence[Row]) -> Iterator[tuple[Passed | Notice, bytes] | None]:
+def _opened(
+    vault: Vault, rows: Sequence[Row]
+) -> Iterator[tuple[AnnouncedPayment | Notice, bytes] | None]:
     opened = vault.open_many((row.people, row.sealed, PURPOSE) for row in rows)
     for row, data in zip(rows, opened, strict=True):
         if data is None:
@@ -232,7 +240,7 @@ def dispute(connection: Connection, keys: Sequence[Key]) -> None:
 
 
 def _set(connection: Connection, keys: Sequence[Key], **values: int | None) -> None:
-    for some in _together(keys):
+    for some in _key_chunks(keys):
         connection.execute(update(PASSED).where(PASSED.c.key.in_(some)).values(**values))
 
 
@@ -273,7 +281,7 @@ def _packed(new: New) -> bytes:
     return msgpack.encode((_PASSED.encode(new.message), value))
 
 
-def _together(keys: Sequence[Key]) -> Iterator[list[bytes]]:
+def _key_chunks(keys: Sequence[Key]) -> Iterator[list[bytes]]:
     """Split primary keys into chunks that fit in one SQL condition."""
     for at in range(0, len(keys), TOGETHER_MAX):
         yield [key.raw for key in keys[at : at + TOGETHER_MAX]]

@@ -22,7 +22,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.server.auth.jwks import load_jwks
-from tallystick.server.auth.tokens import Scope, Tokens
+from tallystick.server.auth.tokens import Scope, TokenVerifier
 from tallystick.wallet.keys import keystore
 
 RUNNER = CliRunner()
@@ -97,10 +97,10 @@ def test_keystores_open_with_their_passwords_and_hold_the_root_keys(made: Path) 
         assert entry.keys == (key.public_key.format(),)
 
 
-def verifier(folder: Path) -> Tokens:
+def verifier(folder: Path) -> TokenVerifier:
     keys = load_jwks((folder / "tokens" / "jwks.json").read_bytes())
     genesis = genesis_in(folder)
-    return Tokens(keys, str(chain_of(genesis_hash(genesis))), lambda: genesis.created_ms)
+    return TokenVerifier(keys, str(chain_of(genesis_hash(genesis))), lambda: genesis.created_ms)
 
 
 def test_tokens_say_who_may_do_what(made: Path) -> None:

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.history.books_http import Asking
+from tallystick.wallet.history.books_http import BooksQueries
 
 
-class Pages(Asking):
+class Pages(BooksQueries):
     """Serves one case per page. `cursors` maps `after` to the page's `next`."""
 
     def __init__(self, cursors):

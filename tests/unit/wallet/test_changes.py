@@ -17,10 +17,10 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import NodeId, PaymentId
 from tallystick.network.wire.transactions import Change
-from tallystick.wallet._api.governance import PlannedChange, Wish
+from tallystick.wallet._api.governance import ChangeSource, PlannedChange
 from tallystick.wallet.cli.approval_option import request_valid_for_ms
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.change_description import Names, sentences_of
+from tallystick.wallet.core.change_description import Names, describe_change
 from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import NotSent
@@ -77,7 +77,7 @@ def town() -> TownWallet:
     return TownWallet()
 
 
-def as_mapping(text: str) -> Wish:
+def as_mapping(text: str) -> ChangeSource:
     """Return the file's tables as the mapping that an app would pass."""
     tables: dict[str, list[dict[str, Any]]] = {}
     for entry in read_entries(text.encode()):
@@ -118,7 +118,7 @@ async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: Town
 async def test_who_signs_reads_what_holds_now_beside_what_is_only_planned(
     town: TownWallet,
 ) -> None:
-    def wish(amount: str, **more: int) -> Wish:
+    def wish(amount: str, **more: int) -> ChangeSource:
         return {"limit": [{"asset": "EUR", "tier": 1, "one_payment": amount, **more}]}
 
     assert town.settle(await town.plan_change(wish("900", from_block=1_000))) == [0]
@@ -202,10 +202,10 @@ async def test_two_changes_made_on_the_same_day_do_not_overwrite_each_other(
 
 async def test_whoever_signs_reads_the_same_words_without_a_network(town: TownWallet) -> None:
     plan = await town.plan_change(as_mapping(FILE))
-    words = list(sentences_of(plan.transaction, town.terms, Names(town.network.genesis)))
+    words = list(describe_change(plan.transaction, town.terms, Names(town.network.genesis)))
     assert words[0] == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."  # fmt: skip
     empty = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
-    assert list(sentences_of(empty, town.terms, Names(town.network.genesis))) == [
+    assert list(describe_change(empty, town.terms, Names(town.network.genesis))) == [
         "Nothing changes: this only shows that the governor is active."
     ]
 

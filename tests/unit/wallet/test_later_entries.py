@@ -109,7 +109,9 @@ async def test_events_of_a_later_type_are_only_a_sign_of_life(
         yield "cycle", b"not JSON", "7-0"
 
     monkeypatch.setattr(event_stream, "_events", events)
-    stream = event_stream.Listening(alice.network.books, alice.endpoints.credentials, PATIENCE)
+    stream = event_stream.BooksEventStream(
+        alice.network.books, alice.endpoints.credentials, PATIENCE
+    )
     path = f"/v1/accounts/{alice.account.hex()}/stream"
     assert [each async for each in stream._connected(alice.network.books[0], path)] == [None]
     assert stream.place == "7-0"

@@ -15,11 +15,11 @@ from tallystick.network.wire.ids import Epoch, NodeId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.vote_signing import ready_message
-from tallystick.wallet.cli.protocol_upgrade import KeptRaise
+from tallystick.wallet.cli.protocol_upgrade import PendingUpgradeFile
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.signed_transaction import seal
 from tallystick.wallet.core.upgrade_readiness import (
-    BRINGS,
+    LEVEL_FEATURES,
     Readiness,
     ReadyAnswer,
     answers_of,
@@ -146,7 +146,7 @@ def test_a_raise_whose_end_is_not_known_lies_in_a_file_that_can_be_sent_again(
     names: dict[str, Any] = {"account": network.accounts[0], "id": PaymentId(bytes(32)), "now_ms": NOW_MS}  # fmt: skip
     bare = tx_builder.raise_level(network.terms, ready=found(network, *answers), **names)
     sealed = seal(approvals.signed_by(bare, network.digester.digest(bare), network.signers[0]), network.digester)  # fmt: skip
-    kept = KeptRaise(2, network.digester)
+    kept = PendingUpgradeFile(2, network.digester)
     kept.write(sealed)
     (file,) = tmp_path.glob("raise-2-*.json")
     again = approvals.finished(approvals.from_bytes(file.read_bytes(), network.digester))
@@ -156,7 +156,7 @@ def test_a_raise_whose_end_is_not_known_lies_in_a_file_that_can_be_sent_again(
 
 
 def test_every_level_is_told_in_words() -> None:
-    assert set(BRINGS) == set(LEVELS) - {1}
+    assert set(LEVEL_FEATURES) == set(LEVELS) - {1}
 
 
 def status(node: int, **own: Any) -> NodeStatus:

@@ -316,7 +316,7 @@ def test_a_person_is_asked_whether_these_are_new_payments(
     pay(desk, path)
     days_later(monkeypatch)
     copy = save_as(path, "", "", "copy.csv")
-    monkeypatch.setattr(command, "is_somebody_there", lambda: True)
+    monkeypatch.setattr(command, "is_interactive", lambda: True)
     done = desk.run("pay", "--file", str(copy), input=f"{answer}\n")
     assert "Are these new payments?" in done.stderr
     assert (done.exit_code, len(set(desk.node.asked))) == (code, sent)

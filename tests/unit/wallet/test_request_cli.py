@@ -32,7 +32,7 @@ def test_a_person_is_asked_whether_the_payee_is_right(
     desk: Desk, monkeypatch: pytest.MonkeyPatch, answer: str, code: int
 ) -> None:
     text = str(Wallet(desk.folder, desk.network.signers[2]).request("12.50", "USD", "order-1001"))
-    monkeypatch.setattr(pay, "is_somebody_there", lambda: True)
+    monkeypatch.setattr(pay, "is_interactive", lambda: True)
     done = desk.run("pay", text, input=f"{answer}\n")
     assert "Pay 12.50 USD to bank-b (bank-b), for order-1001?" in done.stderr
     assert (done.exit_code, bool(desk.ledger.receipts)) == (code, code == 0)

@@ -10,7 +10,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotSent, Unreachable
 from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.verification.payee_credentials import REMEMBERED_MS
+from tallystick.wallet.verification.payee_credentials import ROOT_KEY_CACHE_MS
 from tests.unit.wallet.fake_node import settling
 from tests.unit.wallet.test_client import World, world
 from tests.unit.wallet.test_used_ids import CALM
@@ -54,7 +54,7 @@ async def test_keys_are_remembered_for_a_minute(world: World) -> None:
     payer = await payer_of(world, *[OLD] * 4)
     request = await payer.confirm_request(signed_by(OLD, world))
     name(world, *[NEW] * 4)
-    world.now_ms += REMEMBERED_MS - 1
+    world.now_ms += ROOT_KEY_CACHE_MS - 1
     assert await payer.confirm_request(request) == request
     world.now_ms += 1
     with pytest.raises(NotSent):

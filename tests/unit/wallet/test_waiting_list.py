@@ -36,7 +36,7 @@ async def test_books_get_time_for_the_newest_block_and_then_tell_what_they_have(
             monkeypatch.setattr(books._nodes, "height", height_of_nodes)
             (new,) = town.seal(town.may_wait(day.alice, day.bob, CAP_MINOR + 9))
             with monkeypatch.context() as behind:
-                behind.setattr(block_waiters.Watch, "wait", time_is_over)
+                behind.setattr(block_waiters.BlockWatcher, "wait", time_is_over)
                 assert [each.digest for each in await books.cases()] == [old]
 
             asked = asyncio.gather(books.cases(), books.case(new.digest))

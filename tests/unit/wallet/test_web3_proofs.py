@@ -11,7 +11,7 @@ from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Unreachable, Untrusted
-from tallystick.wallet.web3.address_owners import Owners
+from tallystick.wallet.web3.address_owners import AddressVerifier
 from tallystick.wallet.web3.verified_reads import ProvenReads
 from tests.unit.wallet.fake_node import queueing, settling
 from tests.unit.wallet.test_client import World, world
@@ -43,7 +43,9 @@ class Books:
 async def receipt_told(world: World, wallet: Wallet, proves: bool) -> Any:
     (receipt,) = world.ledger.receipts.values()
     books: Any = Books(receipt, world.creditor, proves)
-    reads = ProvenReads(wallet, books, Owners(wallet, books), Assets(world.network.genesis))
+    reads = ProvenReads(
+        wallet, books, AddressVerifier(wallet, books), Assets(world.network.genesis)
+    )
     return await reads.receipt([books.hash])
 
 

@@ -3,7 +3,7 @@ limits.
 """
 
 from tallystick.wallet.cli.outcome_output import finding_document, finding_line
-from tallystick.wallet.cli.payment_file.results import limit_says
+from tallystick.wallet.cli.payment_file.results import describe_limit
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
 from tests.unit.wallet.networks import small_network
@@ -15,9 +15,9 @@ DAY = RuleFinding("R04", 2, "HOLD", 800_000, 500_000, 500_000)
 
 def test_above_the_limit_for_one_payment_smaller_ones_may_still_leave() -> None:
     """The ledger reports a headroom of 0 for this rule because it blocks this payment."""
-    assert limit_says(CAP, TERMS, "USD") == "The limit is 1000.00 USD."
+    assert describe_limit(CAP, TERMS, "USD") == "The limit is 1000.00 USD."
     assert (
-        limit_says(DAY, TERMS, "USD")
+        describe_limit(DAY, TERMS, "USD")
         == "The limit is 5000.00 USD, and the account can still send 5000.00."
     )
 

@@ -28,28 +28,28 @@ from tallystick.wallet.cli.output import (
     UNREACHABLE,
     UNTRUSTED,
     USAGE,
+    escape_controls,
     exit_code_of,
-    harmless,
-    is_somebody_there,
+    is_interactive,
+    reporting_errors,
     show_json,
-    telling,
 )
-from tallystick.wallet.cli.payment_file.duplicate_detection import remember
+from tallystick.wallet.cli.payment_file.duplicate_detection import register_journal
 from tallystick.wallet.cli.payment_file.journal import Journal
 from tallystick.wallet.cli.payment_file.lines import holdable_payment_of, key_of, transfer_of
-from tallystick.wallet.cli.payment_file.loader import Desk, with_faults
+from tallystick.wallet.cli.payment_file.loader import PaymentFileLoader, with_faults
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.cli.payment_file.results import (
     SHOWN_MAX,
-    End,
+    PaymentResult,
     result_row,
     show_summary,
     write_receipts,
     write_results,
 )
 from tallystick.wallet.cli.reference_upload import note_references
-from tallystick.wallet.cli.sent_record import HANDOVER
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.sent_record import SENT_RECORD
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
 from tallystick.wallet.core.retry_ids import sent_as
@@ -67,26 +67,26 @@ LOOKUPS = 16
 """Maximum number of concurrent receipt lookups."""
 
 
-def pay_file(who: Who, job: FileJob, json: bool) -> None:
+def pay_file(who: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file` and exit with the code for the most severe outcome."""
-    with telling(json):
-        HANDOVER.again = AGAIN
+    with reporting_errors(json):
+        SENT_RECORD.again = AGAIN
         content = read_bounded(job.file, FILE_BYTES_MAX)
         wallet = who.wallet(key=True)
-        desk = Desk(who, job, wallet, Journal.open(job.journal, wallet.digester))
+        desk = PaymentFileLoader(who, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = desk.read(content, wallet.own_account)
         _stop_at_faults(job, payments, json)
         payments = desk.only_rejected(payments) if job.pay_rejected else desk.ask(payments)
         _stop_at_faults(job, payments, json)
         payments = with_faults(payments, desk.others)
-        desk.directory.check_seen(job.payees, json)
-        if desk.repeats and not json and is_somebody_there():
+        desk.directory.require_confirmation(job.payees, json)
+        if desk.repeats and not json and is_interactive():
             _ask_whether_new()
         job.check_paths()
         course = _run(desk, payments.lines, json)
         ends = course.ends(payments.lines)
         exit_code = NOT_FINAL if course.interrupted else _exit_code(ends)
-        HANDOVER.end(exit_code)
+        SENT_RECORD.end(exit_code)
         desk.note_settled(ends)
         rows = [
             result_row(line, end, wallet.terms)
@@ -97,20 +97,20 @@ def pay_file(who: Who, job: FileJob, json: bool) -> None:
             write_receipts(job.receipts, ends)
         show_summary(job, payments, rows, json, written)
         if course.interrupted:
-            _say_what_stands(rows)
+            _print_interrupted_summary(rows)
     raise typer.Exit(exit_code)
 
 
-def preview_file(who: Who, job: FileJob, json: bool) -> None:
+def preview_file(who: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file --dry-run`: perform the same checks and print what would be paid, without
     signing, sending or writing anything.
     """
     from tallystick.wallet.cli.payment_file.dry_run import payer_without_key, show_preview
 
-    with telling(json):
+    with reporting_errors(json):
         content = read_bounded(job.file, FILE_BYTES_MAX)
         wallet = who.wallet(key=False)
-        desk = Desk(who, job, wallet, Journal.open(job.journal, wallet.digester))
+        desk = PaymentFileLoader(who, job, wallet, Journal.open(job.journal, wallet.digester))
         payments = desk.read(content, payer_without_key(who, wallet))
         _stop_at_faults(job, payments, json)
         try:
@@ -131,15 +131,15 @@ def preview_file(who: Who, job: FileJob, json: bool) -> None:
 
 
 @dataclass(slots=True)
-class _Course:
+class _RunProgress:
     """Progress of a `pay --file` run, kept so that an interrupted run can report it."""
 
     sent: dict[int, Signed] = field(default_factory=dict)
     """Transactions that may have been sent, by line position."""
-    ended: dict[int, End] = field(default_factory=dict)
+    ended: dict[int, PaymentResult] = field(default_factory=dict)
     interrupted: bool = False
 
-    def ends(self, lines: Sequence[Line]) -> list[End]:
+    def ends(self, lines: Sequence[Line]) -> list[PaymentResult]:
         """Return the result of each line.
 
         After an interrupt, ID_TAKEN is reported as unknown, because the same payment may have used
@@ -162,7 +162,7 @@ class _Course:
                 found.append((its.account, its.id, sent_as(line, its.id).id_text))
         return found
 
-    def _end(self, position: int) -> End:
+    def _end(self, position: int) -> PaymentResult:
         end = self.ended.get(position)
         if end is not None and not (self.interrupted and _is_taken(end)):
             return end
@@ -171,14 +171,14 @@ class _Course:
         return OutcomeUnknown("Interrupted: outcome not known yet", self.sent[position].reference)
 
 
-def _run(desk: Desk, lines: Sequence[Line], json: bool) -> _Course:
+def _run(desk: PaymentFileLoader, lines: Sequence[Line], json: bool) -> _RunProgress:
     """Send the payments and return the run's progress.
 
     Ctrl-C raises `KeyboardInterrupt` if nothing has been sent yet. Otherwise it ends the run early.
     """
     import asyncio
 
-    course = _Course()
+    course = _RunProgress()
 
     async def submit() -> None:
         async with desk.wallet as wallet:
@@ -197,9 +197,9 @@ def _run(desk: Desk, lines: Sequence[Line], json: bool) -> _Course:
 
 
 async def _submit(
-    desk: Desk,
+    desk: PaymentFileLoader,
     lines: Sequence[Line],
-    course: _Course,
+    course: _RunProgress,
     advance: Callable[[int], None],
 ) -> None:
     """Sign, journal and submit the lines.
@@ -218,7 +218,7 @@ async def _submit(
         places = list(many)
         course.sent |= many
 
-        def ended(position: int, end: End) -> None:
+        def ended(position: int, end: PaymentResult) -> None:
             if isinstance(end, Settled) and end.reference.digest in desk.settled:
                 end = replace(end, settled_before=True)
             course.ended[places[position]] = end
@@ -252,7 +252,7 @@ async def _submit(
     new = [n for n in left if desk.journal.signed.get(key_of(lines[n])) is not due[n]]
     names = {key_of(lines[n]): lines[n].id_text for n in new}
     desk.journal.note([due[n] for n in new], names)
-    remember(desk.journal.path, desk.who.folder)
+    register_journal(desk.journal.path, desk.who.folder)
     await hand_over(due, len(lines) - len(left))
     taken = [n for n, end in course.ended.items() if _is_taken(end)]
     firsts = await _first_outcomes(
@@ -263,8 +263,8 @@ async def _submit(
 
 
 async def _paid_again(
-    wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, End]
-) -> dict[int, End]:
+    wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, PaymentResult]
+) -> dict[int, PaymentResult]:
     """Return the outcomes of paid retries, by line position, for lines that an earlier run saw
     rejected.
     """
@@ -278,7 +278,7 @@ async def _paid_again(
     return {n: end for n, end in known.items() if end is not None}
 
 
-def _was_rejected_before(end: End) -> bool:
+def _was_rejected_before(end: PaymentResult) -> bool:
     """Return whether the payment failed on the ledger in an earlier run, which consumed its id."""
     if isinstance(end, Rejected):
         return end.rejected_before and end.reason is not RejectReason.ID_TAKEN
@@ -286,8 +286,8 @@ def _was_rejected_before(end: End) -> bool:
 
 
 async def _first_outcomes(
-    wallet: "Wallet", lines: Sequence[Line], ends: Sequence[End]
-) -> list[End]:
+    wallet: "Wallet", lines: Sequence[Line], ends: Sequence[PaymentResult]
+) -> list[PaymentResult]:
     """Replace each ID_TAKEN result with the original outcome if the same payment used the id.
 
     This happens when the journal was lost or two runs overlapped.
@@ -296,7 +296,7 @@ async def _first_outcomes(
 
     gate = asyncio.Semaphore(LOOKUPS)
 
-    async def first(line: Line, end: End) -> End:
+    async def first(line: Line, end: PaymentResult) -> PaymentResult:
         async with gate:
             try:
                 return await wallet.first_outcome(transfer_of(wallet, line), end)
@@ -306,14 +306,14 @@ async def _first_outcomes(
     return await asyncio.gather(*map(first, lines, ends))
 
 
-def _is_taken(end: End | None) -> bool:
+def _is_taken(end: PaymentResult | None) -> bool:
     """Return whether the result is an ID_TAKEN rejection. The id may have been used by the same
     payment.
     """
     return isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN
 
 
-def _never_settles(end: End) -> bool:
+def _never_settles(end: PaymentResult) -> bool:
     """Return whether the transaction was never ordered and provably never will be, so that it is
     safe to sign again under the same id.
     """
@@ -342,7 +342,7 @@ def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
         show_json({"error": error, "faults": shown})
         raise typer.Exit(USAGE)
     for fault in faults[:SHOWN_MAX]:
-        typer.secho(harmless(f"{job.file}: {fault}"), fg="red", err=True)
+        typer.secho(escape_controls(f"{job.file}: {fault}"), fg="red", err=True)
     if len(faults) > SHOWN_MAX:
         typer.echo(f"… and {len(faults) - SHOWN_MAX} more; --json lists all", err=True)
     typer.echo(f"Nothing was sent. {advice}".strip(), err=True)
@@ -358,7 +358,7 @@ def _ask_whether_new() -> None:
         raise typer.Exit(USAGE)
 
 
-def _say_what_stands(rows: Sequence[Mapping[str, object]]) -> None:
+def _print_interrupted_summary(rows: Sequence[Mapping[str, object]]) -> None:
     counts = Counter(
         "not known yet" if row["outcome"] == "unknown" else row["outcome"] for row in rows
     )
@@ -367,7 +367,7 @@ def _say_what_stands(rows: Sequence[Mapping[str, object]]) -> None:
     typer.echo(AGAIN, err=True)
 
 
-def _exit_code(ends: Sequence[End]) -> int:
+def _exit_code(ends: Sequence[PaymentResult]) -> int:
     """Return the exit code for the most severe result: unknown, then untrusted, unreachable,
     refused and rejected.
     """

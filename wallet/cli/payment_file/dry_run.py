@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.wallet.cli.output import harmless, show_json, show_table
+from tallystick.wallet.cli.output import escape_controls, show_json, show_table
 from tallystick.wallet.cli.payment_file.payee_lookup import Directory
-from tallystick.wallet.cli.payment_file.results import SHOWN_MAX, End, payment_row
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.payment_file.results import SHOWN_MAX, PaymentResult, payment_row
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
 from tallystick.wallet.core.signed_transaction import Signed
@@ -28,7 +28,7 @@ to be paid, so they are never paid twice.
 """
 
 
-def payer_without_key(who: Who, wallet: "Wallet") -> "AccountId | None":
+def payer_without_key(who: WalletOptions, wallet: "Wallet") -> "AccountId | None":
     """Determine the paying account without unlocking the keystore, from the keystore's address or
     the --as name. Return None if that is not possible.
     """
@@ -67,7 +67,7 @@ def show_preview(
     payments: PaymentFile,
     signed: Sequence[Signed | None],
     settled: Mapping[bytes, int],
-    ends: Sequence[End | None],
+    ends: Sequence[PaymentResult | None],
     terms: Terms,
     json: bool,
     directory: Directory,
@@ -132,7 +132,7 @@ def show_preview(
     if counts[REJECTED]:
         typer.echo("Use --pay-rejected to retry the rejected payments under new ids.")
     for fault in payments.faults[:SHOWN_MAX]:
-        typer.secho(f"would be skipped: {harmless(fault)}", fg="yellow", err=True)
+        typer.secho(f"would be skipped: {escape_controls(fault)}", fg="yellow", err=True)
     typer.echo("This was a dry run: nothing was signed or sent.")
 
 
@@ -168,7 +168,7 @@ def _state(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any
     return {"state": SENT} if height is None else {"state": PAID, "height": height}
 
 
-def _state_of(end: End) -> dict[str, Any]:
+def _state_of(end: PaymentResult) -> dict[str, Any]:
     if isinstance(end, Settled):
         return {"state": PAID, "height": end.height}
     return {"state": SENT if isinstance(end, WalletError) else REJECTED}

@@ -17,7 +17,12 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX, Journal, Key, look_into
+from tallystick.wallet.cli.payment_file.journal import (
+    FILE_BYTES_MAX,
+    Journal,
+    Key,
+    read_unverified_journal,
+)
 from tallystick.wallet.cli.payment_file.options import JOURNAL, RESULTS
 from tallystick.wallet.cli.payment_file.results import rows_in
 from tallystick.wallet.core.payment_file import Line
@@ -40,7 +45,7 @@ LIST: Final = "payment-journals.txt"
 line.
 """
 
-_WAYS_ON: Final = "restore the original id, or pass --new-payments if this is a new payment"
+_CHANGED_ID_HINT: Final = "restore the original id, or pass --new-payments if this is a new payment"
 
 Intent = tuple[bytes, bytes, str, int, int]
 """The fields that identify a payment: payer, payee, asset, amount in minor units, and settle_by."""
@@ -49,7 +54,7 @@ ANY_TIME: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class UsedIdPayment:
     """An earlier payment that has already used an id."""
 
     payment: Transfer | Payment
@@ -58,7 +63,7 @@ class Taken:
 
 
 @dataclass(frozen=True, slots=True)
-class Recognised:
+class JournalMatches:
     """Matches between the lines of a payment file and the payments in other journals."""
 
     moved: dict[Key, Signed] = field(default_factory=dict)
@@ -71,7 +76,7 @@ class Recognised:
     """
     doubts: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for suspected duplicates whose id has changed."""
-    taken: dict[Key, Taken] = field(default_factory=dict)
+    taken: dict[Key, UsedIdPayment] = field(default_factory=dict)
     """Different payments that another file sent under the same id. The ledger still reserves the id
     and would reject the new payment.
     """
@@ -94,7 +99,7 @@ class Recognised:
 
 
 @dataclass(frozen=True, slots=True)
-class _Earlier:
+class _EarlierPayment:
     raw: bytes
     payment: Transfer | Payment
     name: str
@@ -114,21 +119,21 @@ class _Earlier:
         return said.account, said.creditor, said.asset, said.amount_minor, settle_by_ms
 
 
-class _Others:
+class _EarlierPaymentIndex:
     """Index of earlier payments whose ids do not appear in the current file."""
 
     def __init__(self) -> None:
-        self._by_mark: dict[tuple[Intent, str], list[_Earlier]] = defaultdict(list)
-        self._nameless: dict[Key, _Earlier] = {}
+        self._by_mark: dict[tuple[Intent, str], list[_EarlierPayment]] = defaultdict(list)
+        self._nameless: dict[Key, _EarlierPayment] = {}
         self._found: set[Key] = set()
 
-    def add(self, each: _Earlier) -> None:
+    def add(self, each: _EarlierPayment) -> None:
         if not each.name:
             self._nameless[each.key] = each
         for mark in marks_of(each.name) if each.name else ():
             self._by_mark[each.intent, mark].append(each)
 
-    def find(self, line: Line) -> tuple[_Earlier, str] | None:
+    def find(self, line: Line) -> tuple[_EarlierPayment, str] | None:
         """Return an earlier payment that `line` may duplicate, with its original id text, or None.
 
         Each earlier payment is returned at most once.
@@ -139,7 +144,7 @@ class _Others:
                 return each, name
         return None
 
-    def _alike(self, line: Line) -> Iterator[tuple[_Earlier, str]]:
+    def _alike(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
         intents = _intents(line)
         for intent, mark in product(intents, sorted(marks_of(line.id_text))):
             for each in self._by_mark.get((intent, mark), ()):
@@ -151,27 +156,27 @@ class _Others:
                 yield former, name
 
 
-def recognise(
+def find_journal_matches(
     lines: Sequence[Line],
     own: Journal,
     folder: Path,
     digester: Digester,
     reserved_ms: int,
     now_ms: int,
-) -> Recognised:
+) -> JournalMatches:
     """Search other journals for the lines that are missing from the payment file's own journal.
 
     `folder` is the network directory. `reserved_ms` is how long the ledger reserves an id after the
     transaction's deadline.
     """
-    found = Recognised()
+    found = JournalMatches()
     new = [line for line in lines if _key(line) not in own.signed]
     if not new:
         return found
     here = {_key(line) for line in lines}
-    same_id: dict[tuple[Key, Intent], _Earlier] = {}
-    by_id: dict[Key, list[_Earlier]] = defaultdict(list)
-    other_id = _Others()
+    same_id: dict[tuple[Key, Intent], _EarlierPayment] = {}
+    by_id: dict[Key, list[_EarlierPayment]] = defaultdict(list)
+    other_id = _EarlierPaymentIndex()
     for each in _earlier(own.path, folder, digester.domain.chain):
         if each.key not in here:
             other_id.add(each)
@@ -194,7 +199,7 @@ def recognise(
             continue
         if holders := by_id.get(_key(line)):
             taken = [
-                Taken(each.payment, each.settled.get(digester.digest(each.payment)))
+                UsedIdPayment(each.payment, each.settled.get(digester.digest(each.payment)))
                 for each in holders
             ]
             paid = (each for each in taken if each.height is not None)
@@ -203,12 +208,12 @@ def recognise(
         if former := other_id.find(line):
             earlier, name = former
             found.doubts[line.number] = (
-                f"the id is {line.id_text!r}, and was {name!r} when this payment was sent before (see {earlier.journal}): {_WAYS_ON}"
+                f"the id is {line.id_text!r}, and was {name!r} when this payment was sent before (see {earlier.journal}): {_CHANGED_ID_HINT}"
             )
     return found
 
 
-def remember(journal: Path, folder: Path) -> None:
+def register_journal(journal: Path, folder: Path) -> None:
     """Add a journal to the list in the network directory, so that duplicates are detected even if
     the payment file is moved.
 
@@ -230,7 +235,7 @@ def _listed(folder: Path) -> list[Path]:
     return [Path(line) for line in lines[-JOURNALS_MAX:]]
 
 
-def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
+def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_EarlierPayment]:
     """Yield this network's payments from every journal that can be found, starting with the file's
     own journal.
     """
@@ -245,7 +250,7 @@ def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
         if left_bytes < 0:
             return
         names: dict[bytes, str] | None = None
-        signed, settled = look_into(path)
+        signed, settled = read_unverified_journal(path)
         for raw, name in signed:
             with suppress(Refused):
                 said = decode(raw)
@@ -254,7 +259,9 @@ def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_Earlier]:
                 if not name:
                     names = _names_in_results(path) if names is None else names
                     name = names.get(said.id, "")
-                yield _Earlier(raw, said, name, own if path == own.resolve() else path, settled)
+                yield _EarlierPayment(
+                    raw, said, name, own if path == own.resolve() else path, settled
+                )
 
 
 def _age(path: Path) -> float:

@@ -11,7 +11,9 @@ from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import Terms
 
 
-def taken_by(line: Line, first: Transaction, height: int | None, terms: Terms, now_ms: int) -> str:
+def id_conflict_message(
+    line: Line, first: Transaction, height: int | None, terms: Terms, now_ms: int
+) -> str:
     """Return the error message for a line whose id was already used by the transaction `first`.
 
     `height` is the block in which `first` settled, or None if that is not known locally.
@@ -42,7 +44,7 @@ def taken_by(line: Line, first: Transaction, height: int | None, terms: Terms, n
     )
 
 
-def used_up(id_text: str, reason: str) -> str:
+def rejected_id_message(id_text: str, reason: str) -> str:
     """Return the error message for a line that was corrected after being rejected."""
     return (
         f"{id_text} was rejected before ({reason}), so its id cannot be reused. Nothing was paid; "

@@ -131,7 +131,7 @@ def _key(signed: Signed) -> Key:
     return signed.reference.account, signed.reference.id
 
 
-def look_into(path: Path) -> tuple[list[tuple[bytes, str]], dict[bytes, int]]:
+def read_unverified_journal(path: Path) -> tuple[list[tuple[bytes, str]], dict[bytes, int]]:
     """Read a journal without verifying it, and return its transactions and its settlement heights
     by digest.
 

@@ -12,15 +12,18 @@ from typing import TYPE_CHECKING
 import typer
 
 from tallystick.network.card_numbers import card_numbers_among, fault_of
-from tallystick.wallet.cli.output import harmless
-from tallystick.wallet.cli.payment_file.duplicate_detection import Taken, recognise
-from tallystick.wallet.cli.payment_file.id_conflicts import taken_by, used_up
+from tallystick.wallet.cli.output import escape_controls
+from tallystick.wallet.cli.payment_file.duplicate_detection import (
+    UsedIdPayment,
+    find_journal_matches,
+)
+from tallystick.wallet.cli.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.wallet.cli.payment_file.journal import Journal, Key
 from tallystick.wallet.cli.payment_file.lines import key_of, local_time, transfer_of
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.cli.payment_file.payee_lookup import Directory
-from tallystick.wallet.cli.payment_file.results import End, rejections, warn_not_written
-from tallystick.wallet.cli.wallet_factory import Who
+from tallystick.wallet.cli.payment_file.results import PaymentResult, rejections, warn_not_written
+from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of
@@ -30,17 +33,17 @@ from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.cli.payment_file.network_lookup import Known
+    from tallystick.wallet.cli.payment_file.network_lookup import NetworkLookup
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.payees import Meant
 
 
 @dataclass(slots=True)
-class Desk:
+class PaymentFileLoader:
     """State of one `pay --file` run: the payment file, its journal and the paying wallet."""
 
-    who: Who
+    who: WalletOptions
     job: FileJob
     wallet: "Wallet"
     journal: Journal
@@ -50,7 +53,7 @@ class Desk:
     """Settlement heights by digest, as recorded in the journals."""
     repeats: frozenset[int] = frozenset()
     """Numbers of the lines that another file sent long ago with the same id and details."""
-    ends: dict[Key, End] = field(default_factory=dict)
+    ends: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes reported by the network for lines that are in no local journal."""
     others: dict[int, str] = field(default_factory=dict)
     """Messages by line number, for lines that `--pay-rejected` skips because they were not
@@ -74,7 +77,7 @@ class Desk:
         if not self.job.pay_rejected:
             payments = replace(payments, lines=tuple(map(self._as_corrected, payments.lines)))
         remarks = list(payments.remarks)
-        found = recognise(
+        found = find_journal_matches(
             payments.lines,
             self.journal,
             self.who.folder,
@@ -96,7 +99,7 @@ class Desk:
             faults |= found.doubts
             remarks += filter(None, [found.warning])
         for remark in remarks:
-            typer.secho(f"warning: {harmless(remark)}", fg="yellow", err=True)
+            typer.secho(f"warning: {escape_controls(remark)}", fg="yellow", err=True)
         return with_faults(replace(payments, remarks=tuple(remarks)), faults)
 
     def _as_corrected(self, line: Line) -> Line:
@@ -176,7 +179,7 @@ class Desk:
         if self.job.new_payments or not unknown:
             return with_faults(payments, _card_faults(unknown))
 
-        async def look(wallet: "Wallet") -> "Known":
+        async def look(wallet: "Wallet") -> "NetworkLookup":
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
             return await look_up(wallet, unknown, {key_of(line) for line in payments.lines})
@@ -193,9 +196,9 @@ class Desk:
 
         The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
         """
-        from tallystick.wallet.cli.payment_file.retry_rejected import Again, rejected_lines
+        from tallystick.wallet.cli.payment_file.retry_rejected import RetryPlan, rejected_lines
 
-        async def look(wallet: "Wallet") -> Again:
+        async def look(wallet: "Wallet") -> RetryPlan:
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
             return await rejected_lines(wallet, payments.lines)
@@ -206,7 +209,7 @@ class Desk:
         self.others = again.others
         return with_faults(replace(payments, lines=tuple(again.lines)), again.faults)
 
-    def _conflict(self, line: Line, taken: Mapping[Key, Taken]) -> str:
+    def _conflict(self, line: Line, taken: Mapping[Key, UsedIdPayment]) -> str:
         """Return an error message if the line's id was already used for a different payment, or an
         empty string otherwise.
         """
@@ -217,12 +220,12 @@ class Desk:
             if same_intent(first, transfer_of(self.wallet, line)):
                 return ""
             if height is None and (reason := self._rejection(line)):
-                return used_up(line.id_text, reason)
+                return rejected_id_message(line.id_text, reason)
         elif (other := taken.get(key_of(line))) is not None:
             first, height = other.payment, other.height
         else:
             return ""
-        return taken_by(line, first, height, self.wallet.terms, self.wallet.now_ms())
+        return id_conflict_message(line, first, height, self.wallet.terms, self.wallet.now_ms())
 
     def _rejection(self, line: Line) -> str:
         if self.rejected is None:
@@ -233,7 +236,7 @@ class Desk:
         """Return the transaction that an earlier run signed for `line`, or None."""
         return self.journal.signed.get(key_of(line)) or self.moved.get(key_of(line))
 
-    def note_settled(self, ends: Sequence[End]) -> None:
+    def note_settled(self, ends: Sequence[PaymentResult]) -> None:
         """Record settled payments in the journal for later dry runs. A write failure only causes a
         warning, because payments do not depend on these records.
         """

@@ -20,10 +20,10 @@ from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.payment_file.id_conflicts import taken_by, used_up
+from tallystick.wallet.cli.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.wallet.cli.payment_file.journal import Key
 from tallystick.wallet.cli.payment_file.lines import key_of, transfer_of
-from tallystick.wallet.cli.payment_file.results import End
+from tallystick.wallet.cli.payment_file.results import PaymentResult
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, before
 from tallystick.wallet.core.payment_file import Line
@@ -36,10 +36,10 @@ from tallystick.wallet.submission.used_ids_bulk import perhaps_used, settled_amo
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
-QUESTIONS: Final = 16
+CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups."""
 
-FEW: Final = 8
+BULK_LOOKUP_MIN: Final = 8
 """Minimum number of ids for a bulk lookup. Fewer ids are looked up individually."""
 
 RESPELLED_MAX: Final = 100
@@ -49,26 +49,31 @@ spreadsheet reformats all ids in the same way.
 
 
 @dataclass(slots=True)
-class Known:
+class NetworkLookup:
     """Results of looking up a payment file's lines on the network."""
 
-    ends: dict[Key, End] = field(default_factory=dict)
+    ends: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes of earlier payments with the same id and details."""
     faults: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for lines that cannot be paid now."""
 
 
-async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]) -> Known:
+async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]) -> NetworkLookup:
     """Look up on the network the lines that are in no journal. `here` holds the keys of all lines
     in the file.
     """
-    known = Known()
+    known = NetworkLookup()
     found = await outcomes_of(wallet, map(key_of, lines))
     fresh = [line for line in lines if key_of(line) not in found]
     again = await _paid_again(wallet, lines, found)
     for line in lines:
         if (first := found.get(key_of(line))) is not None:
-            _judge(wallet, line, _counting(wallet, line, first, again.get(key_of(line))), known)
+            _classify_line(
+                wallet,
+                line,
+                _applicable_outcome(wallet, line, first, again.get(key_of(line))),
+                known,
+            )
     await _look_for_former_ids(wallet, fresh, here, known)
     return known
 
@@ -89,7 +94,7 @@ async def outcomes_of(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, Receip
 
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in range(QUESTIONS):
+            for _ in range(CONCURRENT_LOOKUPS_MAX):
                 group.create_task(ask())
     except BaseExceptionGroup as several:
         raise several.exceptions[0] from None
@@ -102,7 +107,7 @@ async def _look_up_together(
     """Look up settled payments in bulk and add them to `found`. Return the keys that still need an
     individual lookup.
     """
-    if len(keys) < FEW:
+    if len(keys) < BULK_LOOKUP_MIN:
         return keys
     by_account: dict[bytes, list[bytes]] = defaultdict(list)
     for account, id_ in keys:
@@ -141,7 +146,7 @@ def _has_failed(outcome: ReceiptOutcome | None) -> bool:
     return outcome is not None and not isinstance(outcome, Settled | Interim)
 
 
-def _is_its(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
+def _matches_line(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
     """Return whether `outcome` belongs to a payment with the same details as `line`, ignoring the
     id.
     """
@@ -149,22 +154,26 @@ def _is_its(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool:
     return same_intent(signed, transfer_of(wallet, replace(line, id=PaymentId(signed.id))))
 
 
-def _counting(
+def _applicable_outcome(
     wallet: "Wallet", line: Line, first: ReceiptOutcome, later: ReceiptOutcome | None
 ) -> ReceiptOutcome:
     """Choose the outcome that applies to a line: that of the retry, unless the line matches only
     the first attempt.
     """
-    if later is None or (_is_its(wallet, line, first) and not _is_its(wallet, line, later)):
+    if later is None or (
+        _matches_line(wallet, line, first) and not _matches_line(wallet, line, later)
+    ):
         return first
     return later
 
 
-def _judge(wallet: "Wallet", line: Line, first: ReceiptOutcome, known: Known) -> None:
+def _classify_line(
+    wallet: "Wallet", line: Line, first: ReceiptOutcome, known: NetworkLookup
+) -> None:
     signed, height = payment_of(first), first.height
     sent = sent_as(line, PaymentId(signed.id))
     is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
-    if not _is_its(wallet, line, first):
+    if not _matches_line(wallet, line, first):
         if is_recent:  # after that, a recurring file may reuse the id
             known.faults[line.number] = conflict(wallet, sent, first)
     elif isinstance(first, Settled) and not is_recent:
@@ -177,7 +186,7 @@ def _judge(wallet: "Wallet", line: Line, first: ReceiptOutcome, known: Known) ->
 
 
 async def _look_for_former_ids(
-    wallet: "Wallet", lines: Sequence[Line], here: Collection[Key], known: Known
+    wallet: "Wallet", lines: Sequence[Line], here: Collection[Key], known: NetworkLookup
 ) -> None:
     """Flag lines that were already sent under an id that a spreadsheet has since reformatted, such
     as 0001 to 1.
@@ -195,8 +204,8 @@ async def _look_for_former_ids(
     for line, former in formers:
         if (first := found.get(key_of(former))) is None:
             continue
-        outcome = _counting(wallet, line, first, again.get(key_of(former)))
-        if _is_its(wallet, line, outcome):
+        outcome = _applicable_outcome(wallet, line, first, again.get(key_of(former)))
+        if _matches_line(wallet, line, outcome):
             ended = "rejected" if _has_failed(outcome) else "made"
             known.faults[line.number] = (
                 f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was "
@@ -238,7 +247,7 @@ def _receipt(outcome: ReceiptOutcome) -> Receipt:
     return present(outcome.receipt, "a looked-up outcome has no receipt")
 
 
-def end_of(first: ReceiptOutcome) -> End:
+def end_of(first: ReceiptOutcome) -> PaymentResult:
     """Convert an earlier outcome to the result of a line. A payment that is still held is reported
     as `Held`.
     """
@@ -250,9 +259,9 @@ def end_of(first: ReceiptOutcome) -> End:
 def conflict(wallet: "Wallet", line: Line, first: ReceiptOutcome) -> str:
     """Return the error message for a line whose id was already used by a different payment."""
     if not isinstance(first, Settled | Interim):
-        return used_up(line.id_text, first.reason.code)
+        return rejected_id_message(line.id_text, first.reason.code)
     height = first.height if isinstance(first, Settled) else None
-    return taken_by(line, payment_of(first), height, wallet.terms, wallet.now_ms())
+    return id_conflict_message(line, payment_of(first), height, wallet.terms, wallet.now_ms())
 
 
 def day_of(outcome: ReceiptOutcome) -> str:

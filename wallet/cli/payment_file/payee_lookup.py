@@ -15,7 +15,7 @@ import typer
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.output import USAGE, harmless, is_somebody_there, moment, show_table
+from tallystick.wallet.cli.output import USAGE, escape_controls, is_interactive, moment, show_table
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -82,14 +82,14 @@ class Directory:
         if len(rows) > SHOWN_MAX:
             typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
 
-    def check_seen(self, code: str, json: bool) -> None:
+    def require_confirmation(self, code: str, json: bool) -> None:
         """Require the user to confirm the resolved payees, by confirmation code or at the prompt.
         Otherwise exit without sending anything.
         """
         if not self.rows or code.strip().lower() == self.code:
             return
         changed = "The confirmation code does not match these payees. " if code else ""
-        if json or len(self.rows) > SHOWN_MAX or not is_somebody_there():
+        if json or len(self.rows) > SHOWN_MAX or not is_interactive():
             raise BadFile(
                 f"{changed}The file uses payees from your bank's directory, and they have not "
                 "been confirmed",
@@ -99,7 +99,7 @@ class Directory:
         for row in self.rows:
             since = f"in the directory since {moment(row['since_ms'])[:16]}, by {row['by']}"
             said = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
-            typer.echo(harmless(said), err=True)
+            typer.echo(escape_controls(said), err=True)
         if not typer.confirm(f"{changed}Are these the correct payees?", err=True):
             typer.echo(
                 "Nothing was sent. Correct the file or the payee directory (tallystick payees).",

@@ -23,7 +23,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.outcome_output import outcome_document
-from tallystick.wallet.cli.output import bad_path, harmless, show_json, show_table
+from tallystick.wallet.cli.output import bad_path, escape_controls, show_json, show_table
 from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.core.account_limits import Bound
@@ -35,11 +35,16 @@ from tallystick.wallet.core.retry_ids import sent_as
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.tabular.rows import bare
-from tallystick.wallet.tabular.spreadsheet_writer import Cell, guarded, unguarded, workbook_of
+from tallystick.wallet.tabular.spreadsheet_writer import (
+    Cell,
+    escape_formulas,
+    unescape_formulas,
+    workbook_of,
+)
 from tallystick.wallet.tabular.xlsx_reader import ZIP
 from tallystick.wallet.transport.network_file import read_bounded
 
-End = FinalOutcome | WalletError
+PaymentResult = FinalOutcome | WalletError
 
 SHOWN_MAX: Final = 50
 """Maximum number of lines printed to a terminal. --json lists all of them."""
@@ -71,7 +76,7 @@ def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
     }
 
 
-def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
+def result_row(line: Line, end: PaymentResult, terms: Terms) -> dict[str, Any]:
     """Return the results row for one payment.
 
     Its `outcome` is settled, rejected, expired, held, unknown, refused or error.
@@ -115,13 +120,13 @@ def result_row(line: Line, end: End, terms: Terms) -> dict[str, Any]:
         passed = [each for each in end.findings if each.observed_minor > each.threshold_minor]
         said = [
             row.get("detail", ""),
-            *(limit_says(each, terms, line.asset) for each in passed[:1]),
+            *(describe_limit(each, terms, line.asset) for each in passed[:1]),
         ]
         row["detail"] = " ".join(said)
     return row
 
 
-def limit_says(finding: RuleFinding, terms: Terms, asset: str) -> str:
+def describe_limit(finding: RuleFinding, terms: Terms, asset: str) -> str:
     """Describe the limit that rejected a payment. For a rolling limit, include the remaining
     headroom.
     """
@@ -177,10 +182,10 @@ def rows_in(results: Path) -> list[dict[str, str]]:
             rows = list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
     except (BadFile, Refused, ValueError, csv.Error):
         return []
-    return [row | {"id": bare(unguarded(row.get("id") or ""))} for row in rows]
+    return [row | {"id": bare(unescape_formulas(row.get("id") or ""))} for row in rows]
 
 
-def write_receipts(folder: Path, ends: Sequence[End]) -> None:
+def write_receipts(folder: Path, ends: Sequence[PaymentResult]) -> None:
     """Write each receipt to `folder`, in a file named after the payment id."""
     from tallystick.network.proofs.json_format import receipt_to_bytes
 
@@ -221,7 +226,7 @@ def show_summary(
         return
     show_table(("outcome", "reason", "payments"), _in_words(rows))
     for fault in payments.faults[:SHOWN_MAX]:
-        typer.secho(f"skipped: {harmless(fault)}", fg="yellow", err=True)
+        typer.secho(f"skipped: {escape_controls(fault)}", fg="yellow", err=True)
     where = f"Results for each line: {job.results_file}. " if written else ""
     typer.echo(f"{where}Run the same command again to resume or refresh the results.")
     if any(row["outcome"] == "held" for row in rows):
@@ -257,7 +262,7 @@ def warn_not_written(error: OSError) -> None:
     """Warn that an output file could not be written. The exit code still reflects the payments'
     outcomes.
     """
-    sentence = harmless(bad_path(error).sentence)
+    sentence = escape_controls(bad_path(error).sentence)
     typer.secho(f"warning: not written: {sentence}", fg="yellow", err=True)
     typer.echo("         The outcomes of the payments are not affected.", err=True)
 
@@ -276,7 +281,9 @@ def _as_text(value: object) -> object:
     """Prefix a value with an apostrophe if a spreadsheet would evaluate it as a formula. Signed
     numbers are left unchanged.
     """
-    return guarded(value) if isinstance(value, str) and not _SIGNED.fullmatch(value) else value
+    return (
+        escape_formulas(value) if isinstance(value, str) and not _SIGNED.fullmatch(value) else value
+    )
 
 
 def _workbook(rows: Sequence[dict[str, Any]]) -> bytes:

@@ -17,7 +17,7 @@ from tallystick.wallet.cli.payment_file.network_lookup import (
     outcomes_of,
     payment_of,
 )
-from tallystick.wallet.cli.payment_file.results import End
+from tallystick.wallet.cli.payment_file.results import PaymentResult
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of
@@ -30,12 +30,12 @@ NOT_SENT = "has not been paid or rejected yet; run the command without --pay-rej
 
 
 @dataclass(slots=True)
-class Again:
+class RetryPlan:
     """The plan for retrying the rejected lines of a payment file."""
 
     lines: list[Line] = field(default_factory=list)
     """Rejected lines, each with its retry id, and lines that were paid on the first attempt."""
-    ends: dict[Key, End] = field(default_factory=dict)
+    ends: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes of the lines that are already paid."""
     faults: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for lines that cannot be retried."""
@@ -43,11 +43,11 @@ class Again:
     """Messages by line number, for lines that have never been sent."""
 
 
-async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> Again:
+async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
     """Find the rejected lines and give each the first retry id that has not been used on the
     ledger.
     """
-    again = Again()
+    again = RetryPlan()
     left = list(lines)
     for attempt in range(ATTEMPTS_MAX + 1):
         tried = [(line, attempt_of(line, attempt)) for line in left]

@@ -5,11 +5,11 @@
 from alembic import context
 
 from tallystick.services.books.store.migration_runner import VERSIONS
-from tallystick.services.books.store.tables import KEPT
+from tallystick.services.books.store.tables import STORE_METADATA
 
 context.configure(
     connection=context.config.attributes["connection"],
-    target_metadata=KEPT,
+    target_metadata=STORE_METADATA,
     version_table=VERSIONS,
     transactional_ddl=True,
 )

@@ -20,16 +20,16 @@ from tallystick.node.api.metrics import Meters
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
-from tallystick.server.auth.oidc_discovery import Issuers
-from tallystick.server.http.access_control import Gate
-from tallystick.server.http.middleware import Front, make_frame
+from tallystick.server.auth.oidc_discovery import IdentityProviders
+from tallystick.server.http.access_control import AccessControl
+from tallystick.server.http.middleware import MiddlewareParts, make_application
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_quotas import sharing_gauge
 from tallystick.services.books.api.status_handlers import BooksGauges
-from tallystick.services.books.cache.metrics import CacheMeters
+from tallystick.services.books.cache.metrics import CacheMetrics
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
-from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.relay.health import RelayCollector as RelayMeters
 from tallystick.services.relay.publisher import RelayStatus
 
@@ -49,10 +49,10 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     expiring.look()
     others.register(expiring)
     BooksGauges(others)
-    Watch(others, None, lambda: 0)
-    CacheMeters(others)
+    GatewayMetrics(others, None, lambda: 0)
+    CacheMetrics(others)
     sharing_gauge(others)
-    Issuers(folder, lambda: None, others)
+    IdentityProviders(folder, lambda: None, others)
 
     async def node() -> dict[str, set[str]]:
         config = load_config(folder / "nodes" / "bank-a" / "node.toml")
@@ -72,8 +72,8 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
 def test_counters_that_alarms_watch_are_there_before_the_first_error() -> None:
     """`increase` returns 0 for a counter that first appears with the errors already counted."""
     meters = Meters(registry := CollectorRegistry())
-    front = Front(Gate(None, {}), Quotas(1, 1, 1, time.monotonic), meters)
-    make_frame(front, ROUTES, HANDLERS)
+    front = MiddlewareParts(AccessControl(None, {}), Quotas(1, 1, 1, time.monotonic), meters)
+    make_application(front, ROUTES, HANDLERS)
     shown = generate_latest(registry).decode()
     for series in (
         'tallystick_http_requests_total{route="submit",status="500"}',

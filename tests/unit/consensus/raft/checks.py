@@ -17,7 +17,7 @@ from tests.unit.consensus.raft.owner import Member, Wire, hold
 
 @dataclass(slots=True)
 class Checks:
-    """Checks the invariants of a Raft cluster and raises `Broken` on a violation."""
+    """Checks the invariants of a Raft cluster and raises `RuleViolation` on a violation."""
 
     members: Mapping[NodeId, Member]
     leaders: dict[tuple[int, int], NodeId] = field(default_factory=dict)

@@ -154,7 +154,7 @@ def test_a_case_may_be_named_once_for_all_payments() -> None:
 
 
 def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged) -> None:
-    bare = status_writer.not_readable(BY, "payments.xml", "NARR", HOSTILE, None, NOW, "A-1")
+    bare = status_writer.rejection_file(BY, "payments.xml", "NARR", HOSTILE, None, NOW, "A-1")
     rejection = judged(bare)["admi.002.001.01"]
     assert texts(rejection, "Ref") == ["payments.xml"]
     assert len(texts(rejection, "RsnDesc")[0]) == 350
@@ -163,7 +163,7 @@ def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged)
     wrong = one(with_header().replace("BANKDEFF</BICFI></FinInstnId></InstgAgt>", "X</BICFI></FinInstnId></InstgAgt>"))  # fmt: skip
     [fault] = wrong.faults
     assert wrong.reference == "M-1"
-    content = status_writer.not_readable(BY, wrong.reference, "FF01", str(fault), fault.element, NOW, "A-2", wrong.header)  # fmt: skip
+    content = status_writer.rejection_file(BY, wrong.reference, "FF01", str(fault), fault.element, NOW, "A-2", wrong.header)  # fmt: skip
     parts = judged(content)
     assert texts(parts["admi.002.001.01"], "ErrLctn") == [fault.element]
     assert texts(parts["head.001.001.02"], "BICFI") == ["BANKFRPP", "BANKDEFF"]
@@ -172,7 +172,7 @@ def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged)
 @pytest.mark.parametrize("name", BODIES)
 def test_the_payees_hub_gets_the_payers_document_as_it_is(judged, name: str) -> None:
     for message in (one(document(name)), one(with_header(name))):
-        content = status_writer.passed_on(BY, message.canonical, message.header, NOW, "P-1")
+        content = status_writer.forwarded_file(BY, message.canonical, message.header, NOW, "P-1")
         if name not in WITHOUT_SCHEMA:
             judged(content)
         [again] = read([content])

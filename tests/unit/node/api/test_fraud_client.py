@@ -132,7 +132,7 @@ async def test_payments_that_arrive_together_are_asked_about_together_and_one_wh
     )
     async with TestServer(app) as server:
         asking = ScoredSubmitter(node, str(server.make_url("/")), every, lambda: 77, node.registry)
-        bodies = [bytes([number]) for number in range(fraud_client.TOGETHER_MAX + 2)]
+        bodies = [bytes([number]) for number in range(fraud_client.BATCH_MAX + 2)]
         leaves, *others = (
             asyncio.create_task(asking.submit([each], Wait.FINAL, 2, 1.0)) for each in bodies
         )
@@ -141,7 +141,7 @@ async def test_payments_that_arrive_together_are_asked_about_together_and_one_wh
         await asyncio.gather(*others)
         await asking.submit([b"later"], Wait.FINAL, 2, 1.0)
         await asking.close()
-    assert sorted(questions) == [1, 2, fraud_client.TOGETHER_MAX]
+    assert sorted(questions) == [1, 2, fraud_client.BATCH_MAX]
     assert sorted(given[0] for given, bank in node.given if bank) == sorted([*bodies[1:], b"later"])
 
 

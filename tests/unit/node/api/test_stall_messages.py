@@ -4,14 +4,14 @@ import pytest
 
 from tallystick.consensus.stall_status import Phase, Waiting
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.api.stall_messages import wanted
+from tallystick.node.api.stall_messages import describe_wait
 
 NAMES = {number: f"bank-{letter}" for number, letter in enumerate("abcd")}
 
 
 def said(phase: Phase, needed: int, *awaited: int) -> str:
     waiting = Waiting(phase, tuple(map(NodeId, awaited)), needed, 0, 8, "people: read the log")
-    return wanted(waiting, NAMES)
+    return describe_wait(waiting, NAMES)
 
 
 @pytest.mark.parametrize(
@@ -56,4 +56,4 @@ def test_every_phase_names_who_is_awaited_or_says_what_people_do(phase: Phase, n
 def test_many_are_counted_in_digits() -> None:
     names = {number: f"m{number}" for number in range(20)}
     waiting = Waiting(Phase.COMMITS, tuple(map(NodeId, range(20))), 13, 0, 8, "")
-    assert wanted(waiting, names).startswith("commit votes from 13 of m0, m1")
+    assert describe_wait(waiting, names).startswith("commit votes from 13 of m0, m1")

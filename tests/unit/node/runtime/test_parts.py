@@ -45,7 +45,7 @@ from tallystick.server.process.supervisor import (
     EXIT_DIED,
     EXIT_HALTED,
     EXIT_OK,
-    NodeComponent,
+    Component,
     Supervisor,
     run_process,
 )
@@ -297,7 +297,7 @@ def test_a_start_is_told_where_a_service_sees_nothing_of_the_machine(
 # -- the supervisor --
 
 
-def _part(name: str, story: list[str], fails: str = "") -> NodeComponent:
+def _part(name: str, story: list[str], fails: str = "") -> Component:
     def act(verb: str) -> Callable[[], Awaitable[None]]:
         async def run() -> None:
             story.append(f"{verb} {name}")
@@ -306,7 +306,7 @@ def _part(name: str, story: list[str], fails: str = "") -> NodeComponent:
 
         return run
 
-    return NodeComponent(name, act("start"), act("stop"))
+    return Component(name, act("start"), act("stop"))
 
 
 async def _never() -> str:
@@ -358,7 +358,7 @@ async def test_a_background_task_that_dies_ends_the_node_in_order() -> None:
     async def stop() -> None:
         story.append("stop looking")
 
-    parts = [_part("disk", story), NodeComponent("looking", start, stop)]
+    parts = [_part("disk", story), Component("looking", start, stop)]
     with capture_logs() as logs:
         assert await Supervisor(parts, _never).run() == EXIT_DIED
     assert story == ["start disk", "stop looking", "stop disk"]

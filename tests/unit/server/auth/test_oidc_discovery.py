@@ -16,9 +16,9 @@ from structlog.testing import capture_logs
 from tallystick.network.openid_client import ANSWER_BYTES_MAX, Issuer
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.auth.identity_providers import load_issuers
-from tallystick.server.auth.oidc_discovery import FoundKeys
+from tallystick.server.auth.oidc_discovery import ProviderKeyCache
 from tallystick.server.auth.tokens import Scope, UnknownKey
-from tallystick.server.http.credential_store import Credentials
+from tallystick.server.http.credential_store import CredentialStore
 from tests.issuing import FakeIssuer, issuing, rsa
 from tests.pauses import without_pauses
 
@@ -33,20 +33,20 @@ async def issuer(tmp_path: Path) -> AsyncIterator[FakeIssuer]:
             yield running
 
 
-def credentials(folder: Path, *entries: str) -> Credentials:
-    """Return the `Credentials` of a node whose issuers.toml contains `entries`."""
+def credentials(folder: Path, *entries: str) -> CredentialStore:
+    """Return the `CredentialStore` of a node whose issuers.toml contains `entries`."""
     if entries:
         (folder / "issuers.toml").write_text("\n".join(entries))
-    return Credentials(
+    return CredentialStore(
         None, None, NETWORK, lambda: NOW_MS, CollectorRegistry(), folder / "issuers.toml"
     )
 
 
-async def looked(found: Credentials) -> FoundKeys:
+async def looked(found: CredentialStore) -> ProviderKeyCache:
     """Refresh the only identity provider's keys and return them."""
     (known,) = found.issuers.values()
     known._looked_s = float("-inf")
-    await known.look_again()
+    await known.refresh_and_wait()
     return known
 
 
@@ -197,8 +197,8 @@ async def test_strangers_with_invented_keys_make_us_ask_once(
     issuer: FakeIssuer, tmp_path: Path
 ) -> None:
     (known,) = credentials(tmp_path, issuer.entry()).issuers.values()
-    await asyncio.gather(*(known.look_again() for _ in range(100)))
-    await known.look_again()
+    await asyncio.gather(*(known.refresh_and_wait() for _ in range(100)))
+    await known.refresh_and_wait()
     assert issuer.asked == ["/.well-known/openid-configuration", "/keys"]
 
 
@@ -258,7 +258,7 @@ async def test_one_bank_s_issuer_cannot_sign_in_the_name_of_another(tmp_path: Pa
     async with issuing(tmp_path / "a") as ours, issuing(tmp_path / "b") as theirs:
         found = credentials(tmp_path, ours.entry(), theirs.entry(name="bank-c", participant=3))
         for known in found.issuers.values():
-            await known.look_again()
+            await known.refresh_and_wait()
         assert found.tokens is not None
         with pytest.raises(Refused, match="signature is invalid"):
             # both providers use the key id "first"

@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process import supervisor
-from tallystick.server.process.supervisor import NodeComponent, Supervisor
+from tallystick.server.process.supervisor import Component, Supervisor
 
 
 @pytest.fixture(autouse=True)
@@ -25,7 +25,7 @@ def supervised(events: list[str]) -> Supervisor:
     async def stop() -> None:
         events.append("stop")
 
-    return Supervisor([NodeComponent("database", start, stop)])
+    return Supervisor([Component("database", start, stop)])
 
 
 async def test_a_task_finishes_within_its_grace_period_despite_a_second_signal(

@@ -111,11 +111,11 @@ def test_looks_have_a_bound_of_their_own_however_large_the_quota_is() -> None:
     clock = Seconds()
     quotas = Quotas(10, 1_000_000, 1_000_000, clock)
     quotas.take_transactions("a", None, 1_000_000)
-    assert quotas.take_looks("a", bounds.LOOKS_PER_S_MAX - 1) == bounds.LOOKS_PER_S_MAX - 1
-    assert [quotas.take_looks("a", 5) for _ in range(2)] == [1, 0]
-    assert quotas.take_looks("b", 5) == 5
+    assert quotas.take_lookups("a", bounds.LOOKUPS_PER_S_MAX - 1) == bounds.LOOKUPS_PER_S_MAX - 1
+    assert [quotas.take_lookups("a", 5) for _ in range(2)] == [1, 0]
+    assert quotas.take_lookups("b", 5) == 5
     clock.now += 1.1
-    assert quotas.take_looks("a", 5) == 5
+    assert quotas.take_lookups("a", 5) == 5
 
 
 def test_of_a_request_that_never_fits_as_much_is_taken_as_is_left() -> None:

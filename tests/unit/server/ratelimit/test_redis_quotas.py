@@ -14,8 +14,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.ratelimit import redis_quotas
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.redis_quotas import LEASE_S, SHUT_S, Counter, Leases, RedisCounter
-from tallystick.server.ratelimit.settings import limits_of, routes_in
+from tallystick.server.ratelimit.redis_quotas import (
+    LEASE_S,
+    SHUT_S,
+    Counter,
+    QuotaLeases,
+    RedisCounter,
+)
+from tallystick.server.ratelimit.settings import limits_of, parse_route_limits
 
 
 class Seconds:
@@ -59,7 +65,7 @@ def admitted(gateways: list[Quotas], attempts: int, principal: str = "alder") ->
 
 
 def gateways(counter: Counter, clock: Seconds, count: int = 3) -> list[Quotas]:
-    return [Quotas(200, 1, 1, clock, leases=Leases(counter, clock)) for _ in range(count)]
+    return [Quotas(200, 1, 1, clock, leases=QuotaLeases(counter, clock)) for _ in range(count)]
 
 
 def test_three_gateways_admit_one_quota_and_ask_for_a_slice_at_a_time() -> None:
@@ -78,7 +84,7 @@ def test_while_nobody_counts_for_all_each_gateway_counts_by_itself() -> None:
 
 def test_a_slice_that_nobody_spends_is_void_and_a_spent_quota_is_asked_for_again() -> None:
     counter, clock = Together(), Seconds()
-    leases = Leases(counter, clock)
+    leases = QuotaLeases(counter, clock)
     assert all(
         leases.take("a", 100, 1, 1) for _ in range(4)
     )  # leases of 1, 2 and 4, with 3 units left
@@ -97,7 +103,7 @@ def test_a_slice_that_nobody_spends_is_void_and_a_spent_quota_is_asked_for_again
 
 def test_gateways_that_are_remembered_are_bounded() -> None:
     counter, clock = Together(), Seconds()
-    leases = Leases(counter, clock, keys_max=2)
+    leases = QuotaLeases(counter, clock, keys_max=2)
     for key in "aabcaa":
         leases.take(key, 100, 1, 1)
     assert counter.counts["a"] == 3 + 3  # its lease was evicted with it
@@ -131,7 +137,7 @@ def test_a_redis_that_answers_and_refuses_writes_counts_for_nobody(
         counter = RedisCounter(redis_address(f"redis://127.0.0.1:{port}/0", Path()), "1")
         for _ in range(3):  # the third attempt starts only after the first has been evaluated
             assert server.tried.acquire(timeout=60)  # type: ignore[attr-defined]
-            assert not counter.is_there
+            assert not counter.is_available
             assert counter.take("alder", 100, 1, 1) is None
         counter._away.clear()  # stop its thread from retrying a port that a later test may use
         server.shutdown()
@@ -164,11 +170,11 @@ def test_an_address_names_its_secrets_by_files_beside_the_configuration(tmp_path
 
 
 def test_limits_of_routes_are_read_as_people_write_them() -> None:
-    assert routes_in(" statement = 5,history=100, ") == {"statement": 5, "history": 100}
-    assert routes_in("") == {}
+    assert parse_route_limits(" statement = 5,history=100, ") == {"statement": 5, "history": 100}
+    assert parse_route_limits("") == {}
     for wrong in ("statement", "statement=0", "=5", "statement=five"):
         with pytest.raises(OperationalError, match="such as statement=5"):
-            routes_in(wrong)
+            parse_route_limits(wrong)
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,10 @@ from sqlalchemy import text
 from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books import payee_directory
-from tallystick.services.books.erasure import erase, known_about
-from tallystick.services.books.fraud_dispositions import give_verdict
+from tallystick.services.books.erasure import erase, subject_data
+from tallystick.services.books.fraud_dispositions import record_disposition
 from tallystick.services.books.key_reconciliation import prepare
-from tallystick.services.books.queries.fraud_alerts import notice_at
+from tallystick.services.books.queries.fraud_alerts import require_fraud_alert
 from tallystick.services.books.store import fraud_dispositions, notes
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import account_mark
@@ -35,17 +35,17 @@ async def written(request, database, vault, monkeypatch):
         await database.keep(notes.write, vault, CLERK, account, None, "called her", 2)
     for is_fraud in (True, False):
         if request.param == "pseudonyms":
-            await give_verdict(books, CLERK, place, 3, is_fraud=is_fraud, compliance=True)
+            await record_disposition(books, CLERK, place, 3, is_fraud=is_fraud, compliance=True)
         else:
-            said = fraud_dispositions.Said(place.position, ALDER, is_fraud)
-            await database.keep(fraud_dispositions.say, said, "anna.clerk", 3)
+            said = fraud_dispositions.DispositionRecord(place.position, ALDER, is_fraud)
+            await database.keep(fraud_dispositions.store_disposition, said, "anna.clerk", 3)
     if request.param != "pseudonyms":
         await prepare(books)
 
     async def authors():
         entries = await books.ask(payee_directory.listed, CLERK, None, 10, ended=True)
-        (note,) = await database.read(notes.beside, vault, CLERK, account, None)
-        notice = await books.ask(notice_at, CLERK, place)
+        (note,) = await database.read(notes.notes_for, vault, CLERK, account, None)
+        notice = await books.ask(require_fraud_alert, CLERK, place)
         found = [name for each in entries for name in (each.entry.author, each.entry.ended_by)]
         said = (notice.verdict, *notice.earlier_verdicts)
         return [*filter(None, found), note.author, *(each.author for each in said)]
@@ -60,7 +60,7 @@ async def test_authors_are_shown_but_not_stored_and_go_with_the_user(written, va
         query = text(f"SELECT * FROM {table}")
         assert "anna" not in repr(await books.database.read(lambda c, q=query: c.execute(q).all()))
     [clerk] = vault.meant("anna.clerk")
-    known = await known_about(books, KINDS, clerk)
+    known = await subject_data(books, KINDS, clerk)
     assert len(known.records["authorship"]) == 6
     await erase(books, KINDS, known.somebody, wait_s=0)
     assert await authors() == ["(erased)"] * 6
@@ -69,6 +69,6 @@ async def test_authors_are_shown_but_not_stored_and_go_with_the_user(written, va
 async def test_a_legal_hold_on_the_customer_keeps_the_author(written, vault):
     books, account, _ = written
     vault.hold(vault.person(account_mark(account)), "a court", 1)
-    known = await known_about(books, KINDS, *vault.meant("user:anna.clerk"))
+    known = await subject_data(books, KINDS, *vault.meant("user:anna.clerk"))
     with pytest.raises(OperationalError, match="5 records are shared"):
         await erase(books, KINDS, known.somebody, wait_s=0)

@@ -19,10 +19,10 @@ from tallystick.services.books.backup.postgres_store import client_settings
 from tallystick.services.books.backup.restoration import Source
 from tallystick.services.books.backup.stores import store_at
 from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase, known_about
+from tallystick.services.books.erasure import erase, subject_data
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store import notes, payment_references
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about
+from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
 from tallystick.services.personal_data.identifiers import account_mark, name_mark
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
@@ -71,7 +71,7 @@ class Site:
 
     async def erase_erika(self):
         async with self.running() as books:
-            known = await known_about(books, KINDS, *books.keys.meant("Erika Mustermann"))
+            known = await subject_data(books, KINDS, *books.keys.meant("Erika Mustermann"))
             await erase(books, KINDS, known.somebody, wait_s=0)
             return known.somebody.ids
 
@@ -100,7 +100,9 @@ class Site:
                 for t in texts
                 if await books.database.read(payment_references.named, books.keys, t)
             ]
-            return found, sorted(await books.database.read(alarms_about, AlarmKind.PEOPLE_KEYS))
+            return found, sorted(
+                await books.database.read(open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
+            )
 
 
 EVERYTHING = ["Mustermann, Miete", "Rückzahlung an Erika", "Gebühr Max"], []
@@ -126,7 +128,7 @@ async def test_a_restore_rolls_the_store_back_but_keeps_later_erasures_and_holds
     assert await site.state() == ONLY_MAX
     async with site.running() as books:
         assert books.keys.meant("Erika Mustermann") == []
-        known = await known_about(books, KINDS, *books.keys.meant("Max Muster"))
+        known = await subject_data(books, KINDS, *books.keys.meant("Max Muster"))
         assert known.hold == ("a later case", 9)
         assert [each.says["note"] for each in known.records["notes"]] == ["Max rief an"]
         await books.database.keep(notes.write, books.keys, BANK, site.max.account, None, "new", 9)
@@ -213,7 +215,7 @@ async def test_repeating_an_erasure_spares_a_customer_who_has_returned(site, new
     assert not done.repaired.remaining
     async with site.running() as books:
         assert books.keys.meant("Erika Mustermann") == []
-        known = await known_about(books, KINDS, *books.keys.meant(site.erika.account.hex()))
+        known = await subject_data(books, KINDS, *books.keys.meant(site.erika.account.hex()))
         assert known.hold == ("a new case", 9)
         assert [each.says["note"] for each in known.records["notes"]] == ["new"]
 

@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from tallystick.services.books.api.status_handlers import next_working_day_ms
+from tallystick.services.books.api.status_handlers import next_business_day_ms
 
 ZURICH = ZoneInfo("Europe/Zurich")
 
@@ -24,4 +24,4 @@ def test_the_next_working_day_begins_at_nine(now: str, then: str) -> None:
         int(datetime.fromisoformat(text).replace(tzinfo=ZURICH).timestamp() * 1000)
         for text in (now, then)
     )
-    assert next_working_day_ms(now_ms, ZURICH) == then_ms
+    assert next_business_day_ms(now_ms, ZURICH) == then_ms

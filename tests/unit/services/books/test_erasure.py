@@ -10,11 +10,11 @@ import pytest
 from tallystick.cli.personal_data.report import document_of, lines_of
 from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cache.local_cache import Memory
+from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase, known_about
-from tallystick.services.books.queries import Wanted, history, payments
+from tallystick.services.books.erasure import erase, subject_data
+from tallystick.services.books.queries import PaymentQuery, history, payments
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.personal_data.tables import link
 from tallystick.services.relay.books_source import BooksSource
@@ -43,7 +43,7 @@ class Redis:
 async def bank(database, vault):
     """Erika and Max are customers; both have paid, and she has emptied her account."""
     books, erika, max_ = await two_customers(database, vault)
-    books.memory = Memory(shared=Redis())
+    books.memory = QueryCache(shared=Redis())
     return books, erika, max_
 
 
@@ -71,24 +71,28 @@ async def test_whoever_is_erased_is_found_nowhere_and_others_are_as_they_were(
     books, erika, max_ = bank
     if url.startswith("sqlite"):
         back_up(tmp_path)
-    for wanted in (Wanted(), Wanted(id="Mustermann, Miete"), Wanted(id="rückzahlung an erika")):
+    for wanted in (
+        PaymentQuery(),
+        PaymentQuery(id="Mustermann, Miete"),
+        PaymentQuery(id="rückzahlung an erika"),
+    ):
         assert (await books.ask(payments, BANK, wanted)).lines
-    await books.ask(history, BANK, erika.account, Wanted())
+    await books.ask(history, BANK, erika.account, PaymentQuery())
     tokens = vault.tokens("mustermann, miete", "reference")
     assert traces(*(path.read_bytes() for path in tmp_path.iterdir())) == []
 
     [person] = vault.meant("Erika Mustermann")
-    known = await known_about(books, KINDS, person)
+    known = await subject_data(books, KINDS, person)
     assert known.obstacles(5, LATER) == []
     keys, gone = await erase(books, KINDS, known.somebody, wait_s=0)
     assert (keys, gone["references"], gone["notes"], gone["webhooks"]) == (2, 2, 1, 1)
 
     for typed in ("Erika Mustermann", "DE89 3704 0044 0532 0130 00", erika.account.hex()):
         assert vault.meant(typed) == []
-    shown = [each.reference for each in (await books.ask(payments, BANK, Wanted())).lines]
+    shown = [each.reference for each in (await books.ask(payments, BANK, PaymentQuery())).lines]
     assert [each for each in shown if each] == ["Gebühr Max"]
-    assert [each.text for each in await books.database.read(notes.beside, vault, BANK, max_.account, None)] == ["Max rief an"]  # fmt: skip
-    found = await books.ask(payments, BANK, Wanted(id="gebühr max"))
+    assert [each.text for each in await books.database.read(notes.notes_for, vault, BANK, max_.account, None)] == ["Max rief an"]  # fmt: skip
+    found = await books.ask(payments, BANK, PaymentQuery(id="gebühr max"))
     assert len(found.lines) == 1, "others are still found under the new secret"
     assert vault.tokens("mustermann, miete", "reference") != tokens
 
@@ -115,7 +119,7 @@ async def test_an_old_backup_opens_for_others_and_not_for_him(bank, vault, tmp_p
     books, erika, max_ = bank
     back_up(tmp_path)
     [person] = vault.meant("Erika Mustermann")
-    await erase(books, KINDS, (await known_about(books, KINDS, person)).somebody, wait_s=0)
+    await erase(books, KINDS, (await subject_data(books, KINDS, person)).somebody, wait_s=0)
     old = open_database(f"sqlite:///{tmp_path}/old.sqlite")
     named = [(erika.account, b"\1" * 32), (max_.account, b"\3" * 32)]
     assert list((await old.read(payment_references.of, vault, named)).values()) == ["Gebühr Max"]
@@ -131,21 +135,21 @@ async def test_the_duty_to_keep_a_hold_and_a_balance_are_named(bank, vault):
     books, _, _ = bank
     [person] = vault.meant("Max Muster")
     vault.hold(person, "Amtsgericht, 7 C 1/26", 1)
-    known = await known_about(books, KINDS, person)
+    known = await subject_data(books, KINDS, person)
     hold, balance, duty = known.obstacles(5, date(2026, 6, 1))
     assert "Amtsgericht" in hold
     assert "USD" in balance
     assert "5 years" in duty
     assert "2031-01-05" in duty
     vault.hold(person, "", 2)
-    assert len((await known_about(books, KINDS, person)).obstacles(5, LATER)) == 1
+    assert len((await subject_data(books, KINDS, person)).obstacles(5, LATER)) == 1
 
 
 @pytest.mark.control("GDPR 15", "a data subject can be shown all data stored about them")
 async def test_everything_is_shown_to_him(bank, vault):
     books, erika, _ = bank
     [person] = vault.meant("de89370400440532013000")
-    known = await known_about(books, KINDS, person)
+    known = await subject_data(books, KINDS, person)
     document = document_of(known, 5, LATER)
     said = [each.get("reference") for each in document["records"]["references"]]
     assert said == ["Mustermann, Miete", "Rückzahlung an Erika"]
@@ -163,7 +167,7 @@ async def test_an_erasure_that_was_cut_short_is_finished_by_the_next(bank, vault
         raise OperationalError("the disk is full")
 
     [person] = vault.meant("Erika Mustermann")
-    somebody = (await known_about(books, KINDS, person)).somebody
+    somebody = (await subject_data(books, KINDS, person)).somebody
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault, "drop_secrets", fails)
         with pytest.raises(OperationalError):
@@ -181,14 +185,14 @@ async def test_records_shared_with_a_person_under_a_legal_hold_block_the_erasure
     books, _, _ = bank
     [erika], [max_] = vault.meant("Erika Mustermann"), vault.meant("Max Muster")
     await books.database.keep(link, "iso", [(erika, b"m"), (max_, b"m")] * messages)
-    somebody = (await known_about(books, KINDS, erika)).somebody
+    somebody = (await subject_data(books, KINDS, erika)).somebody
     vault.hold(max_, "Amtsgericht, 7 C 1/26", 1)  # after the check, before the erasure
-    before = await known_about(books, KINDS, max_)
+    before = await subject_data(books, KINDS, max_)
 
     with pytest.raises(OperationalError, match=f"{2 + messages} records are shared"):
         await erase(books, KINDS, somebody, wait_s=0)
-    assert await known_about(books, KINDS, max_) == before
-    document = document_of(await known_about(books, KINDS, erika), 5, LATER)
+    assert await subject_data(books, KINDS, max_) == before
+    document = document_of(await subject_data(books, KINDS, erika), 5, LATER)
     assert not document["may_be_erased"]
     assert "Amtsgericht" not in json.dumps(document)
 
@@ -201,7 +205,7 @@ async def test_a_hold_on_an_unrelated_person_does_not_block_but_a_late_own_hold_
     books, _, _ = bank
     [erika] = vault.meant("Erika Mustermann")
     vault.hold(vault.person("iban:DE1", "account:" + "ab" * 20), "another case", 1)
-    known = await known_about(books, KINDS, erika)
+    known = await subject_data(books, KINDS, erika)
     assert known.obstacles(5, LATER) == []
     vault.hold(erika, "her case", 2)
     with pytest.raises(OperationalError, match="her case"):

@@ -7,7 +7,7 @@ from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs import jobs
-from tallystick.services.books.historical_proofs.jobs import add_wish, wish_for
+from tallystick.services.books.historical_proofs.jobs import add_proof_job, find_proof_job
 from tallystick.services.books.historical_proofs.replay import make_proofs
 from tallystick.services.books.queries import statement
 from tallystick.services.books.statement_proofs import prove
@@ -24,7 +24,7 @@ async def test_a_past_time_is_proven_by_executing_its_blocks_again(database: Dat
     last = len(town.blocks) - 2
     with pytest.raises(Refused, match="No proofs are stored for this account yet"):
         await prove(books, BANK, account, 5, last)
-    await database.keep(add_wish, account, 5, last)
+    await database.keep(add_proof_job, account, 5, last)
     told: list[tuple[int, int]] = []
     assert await make_proofs(database, town.genesis, lambda *heights: told.append(heights)) > 2
     made = await prove(books, BANK, account, 5, last)
@@ -35,7 +35,7 @@ async def test_a_past_time_is_proven_by_executing_its_blocks_again(database: Dat
     said = await books.ask(statement, BANK, account, 5, last)
     assert {each.asset: each.closing_minor for each in totals_of(made)} == {each.asset.code: each.closing_minor for each in said}  # fmt: skip
     assert told[-1] == (last, last)
-    done = await database.read(wish_for, account, 5, last)
+    done = await database.read(find_proof_job, account, 5, last)
     assert done is not None
     assert not done.is_open
     assert await make_proofs(database, town.genesis) == 0, "nothing is left to be made"
@@ -44,7 +44,7 @@ async def test_a_past_time_is_proven_by_executing_its_blocks_again(database: Dat
 async def test_a_statement_may_begin_with_the_network(database: Database) -> None:
     town, account = kept().town, kept().alice.account
     books = await filled_books(database, town)
-    await database.keep(add_wish, account, 1, 9)
+    await database.keep(add_proof_job, account, 1, 9)
     await make_proofs(database, town.genesis)
     made = await prove(books, BANK, account, 1, 9)
     assert made.records[0].value is None, "the account did not exist yet"
@@ -58,16 +58,16 @@ async def test_blocks_that_execute_differently_here_prove_nothing(
     alice = town.open(ALDER)
     town.seal(town.issues(alice, 5_00))
     await filled_books(database, town)
-    await database.keep(add_wish, alice.account, 1, 2)
+    await database.keep(add_proof_job, alice.account, 1, 2)
     monkeypatch.setattr(
         "tallystick.services.books.historical_proofs.replay.link_of", lambda *_: b"another"
     )
     with pytest.raises(OperationalError, match="block 1 with this release does not reproduce"):
         await make_proofs(database, town.genesis)
-    failed = await database.read(wish_for, alice.account, 1, 2)
+    failed = await database.read(find_proof_job, alice.account, 1, 2)
     assert failed is not None
     assert "block 1 with this release does not reproduce" in failed.why
-    said = [await database.keep(add_wish, alice.account, 1, 2) for _ in range(2)]
+    said = [await database.keep(add_proof_job, alice.account, 1, 2) for _ in range(2)]
     assert [each.is_open for each in said] == [False, True], "it is told once, then tried again"
 
 
@@ -77,6 +77,6 @@ async def test_wishes_at_once_are_bounded(
     await filled_books(database, kept().town)
     monkeypatch.setattr(jobs, "OPEN_MAX", 2)
     for last in (5, 6, 5):  # the same one counts once
-        await database.keep(add_wish, b"\x01" * 20, 2, last)
+        await database.keep(add_proof_job, b"\x01" * 20, 2, last)
     with pytest.raises(Refused, match="are already being generated"):
-        await database.keep(add_wish, b"\x01" * 20, 2, 7)
+        await database.keep(add_proof_job, b"\x01" * 20, 2, 7)

@@ -10,7 +10,7 @@ from tallystick.cli.personal_data.report import document_of
 from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books import payee_directory, person_separation
-from tallystick.services.books.erasure import erase, known_about
+from tallystick.services.books.erasure import erase, subject_data
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
@@ -38,14 +38,14 @@ class Office:
         assert added.added == 1
 
     async def remove(self, name):
-        (found,) = await self.books.ask(payee_directory.meant, BANK, [name])
+        (found,) = await self.books.ask(payee_directory.match_payees, BANK, [name])
         await payee_directory.remove(self.books, BANK, found.payees[0].entry.id, next(self._clock))
 
     async def known(self, typed):
         for each in self.vault.meant(typed):
             await person_separation.apply_corrections(self.books, KINDS, each)
         (person,) = self.vault.meant(typed)
-        return await known_about(self.books, KINDS, person)
+        return await subject_data(self.books, KINDS, person)
 
     async def export(self, typed) -> str:
         return json.dumps(document_of(await self.known(typed), 0, date(2040, 1, 1))).lower()
@@ -74,7 +74,9 @@ async def test_each_keeps_their_own_records_after_the_other_is_erased(office, fo
     await office.enter(ANNA, HERS, office.max)
     await office.enter(ANNA, HERS, office.anna)
     for account, text in ((office.anna, "hers"), (office.max, "his own")):
-        await books.database.keep(payment_references.note, vault, [((account, bytes(32)), text)], 1)
+        await books.database.keep(
+            payment_references.store_references, vault, [((account, bytes(32)), text)], 1
+        )
         await books.database.keep(notes.write, vault, BANK, account, None, text, 1)
         app = Viewer("token:app", accounts=frozenset({account}))
         await books.database.keep(

@@ -12,7 +12,7 @@ from tallystick.network.proofs.statement_verifier import check_statement
 from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
 from tallystick.network.wire.genesis import account_id
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.account_proofs import keep_proof
+from tallystick.services.books.account_proofs import store_proof
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import statement
 from tallystick.services.books.statement_proofs import prove
@@ -43,7 +43,7 @@ async def test_what_waited_stands_in_a_statement_and_cannot_be_left_out(database
     stage = waiting_town(look)
     books = await filled_books(database, stage.town)
     for record in records:
-        await database.write(keep_proof, record)
+        await database.write(store_proof, record)
     heights = [record.block.header.height for record in records[::2]]
     verifier = Verifier(stage.town.genesis)
     for holder, entries in ((stage.alice, 5 + 4 + 2), (stage.bob, 1 + 2)):

@@ -7,21 +7,21 @@ from sqlalchemy import Connection
 
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.block_store.block_ranges import blocks_from, keep_runs
-from tallystick.services.books.block_store.receipts import Receipts, receipt_at
+from tallystick.services.books.block_store.block_ranges import blocks_from, store_ranges
+from tallystick.services.books.block_store.receipts import ReceiptBuilder, receipt_at
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import SqliteDatabase
-from tallystick.services.books.projection.table_generations import begin_books
-from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tests.books.ledgers import ALDER, Town, random_town
 from tests.books.runs import runs_of
 
 
 async def kept(path: Path, town: Town) -> SqliteDatabase:
     database = SqliteDatabase(path)
-    await database.write(begin_books, town.genesis)
-    checker = Checker(town.genesis, 0, town.blocks[0].header.parent_link)
-    await database.write(keep_runs, [checker.take(data) for data in runs_of(town)])
+    await database.write(initialize_books, town.genesis)
+    checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
+    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)])
     return database
 
 
@@ -30,7 +30,7 @@ async def test_every_receipt_of_every_block_verifies(tmp_path: Path) -> None:
     database = await kept(tmp_path / "books.sqlite", town)
 
     def check(connection: Connection) -> int:
-        receipts, verifier, count = Receipts(connection), Verifier(town.genesis), 0
+        receipts, verifier, count = ReceiptBuilder(connection), Verifier(town.genesis), 0
         for block in town.blocks:
             for index, raw in enumerate(block.bodies):
                 receipt = receipts.at(Place(block.header.height, index))
@@ -75,9 +75,9 @@ async def test_blocks_that_were_certified_together_have_receipts_as_well(tmp_pat
     } == {4}
 
     database = SqliteDatabase(tmp_path / "books.sqlite")
-    await database.write(begin_books, town.genesis)
-    checker = Checker(town.genesis, 1, town.blocks[0].link)
-    await database.write(keep_runs, [checker.take(data) for data in runs_of(town, 2)])
+    await database.write(initialize_books, town.genesis)
+    checker = BlockRangeVerifier(town.genesis, 1, town.blocks[0].link)
+    await database.write(store_ranges, [checker.take(data) for data in runs_of(town, 2)])
     for height in (2, 3, 4):
         receipt = await database.read(receipt_at, Place(height, 0))
         assert Verifier(town.genesis).receipt(receipt).ok

@@ -135,7 +135,10 @@ async def test_the_books_name_payments_by_their_references(
     town.seal(town.pays(alice, bob, 60_00, payment_id=b"r" * 32), town.pays(alice, bob, 7_000_00))
     books = await filled_books(database, town, vault)
     await database.write(
-        payment_references.note, books.keys, [((alice.account, b"r" * 32), "Rent, January")], 1
+        payment_references.store_references,
+        books.keys,
+        [((alice.account, b"r" * 32), "Rent, January")],
+        1,
     )
 
     def tried(look: object) -> tuple[LimitsReplayResult, list[str]]:
@@ -160,7 +163,7 @@ async def test_the_books_name_payments_by_their_references(
         connection.execute(text_(f"ALTER TABLE changes_{number} DROP COLUMN only_tiers"))
 
     await database.write(age)
-    assert (await books.ask_older(tried))[1] == lines
+    assert (await books.ask_any_format(tried))[1] == lines
 
 
 def test_a_ledger_that_stands_still_says_the_same_as_the_books() -> None:

@@ -12,7 +12,7 @@ from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import payment
 from tallystick.services.books.receipt_redaction import receipt_for
-from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Town, filled_books, town_genesis
 from tests.books.runs import runs_of
@@ -65,6 +65,6 @@ def test_findings_that_the_outcomes_do_not_commit_to_are_refused() -> None:
     for findings in ((second, first), (first, b""), (first,), (first, second[:-1] + b"\x00")):
         blocks = (*run.blocks[: place.height - 1], replace(block, findings=findings))
         false = msgspec.msgpack.encode(replace(run, blocks=blocks))
-        checker = Checker(town.genesis, 0, town.blocks[0].header.parent_link)
+        checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
         with pytest.raises(Refused, match="do not match the commitments in its outcomes"):
             checker.take(false)

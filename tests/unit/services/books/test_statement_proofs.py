@@ -10,7 +10,12 @@ from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import account_proofs, statement_proofs
-from tallystick.services.books.account_proofs import PROOF_EVERY_MS, due, keep_proof, want_proofs
+from tallystick.services.books.account_proofs import (
+    PROOF_EVERY_MS,
+    accounts_due_for_proof,
+    enable_proofs,
+    store_proof,
+)
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import statement
 from tallystick.services.books.read_snapshot import Books
@@ -26,7 +31,7 @@ async def full_books(database: Database) -> Books:
     """With a proof of Alice's account for each noon."""
     books = await filled_books(database, kept().town)
     for record in kept().records:
-        await database.write(keep_proof, record)
+        await database.write(store_proof, record)
     return books
 
 
@@ -94,16 +99,16 @@ async def test_proofs_are_due_for_those_who_want_them(
     await filled_books(database, kept().town)
     record = kept().records[-1]
     account, taken_ms = kept().account, record.block.header.time_ms
-    assert await database.read(due, taken_ms) == []
-    await database.write(want_proofs, account, taken_ms)
-    await database.write(want_proofs, account, taken_ms)
-    assert await database.read(due, taken_ms) == [account]
-    await database.write(keep_proof, record)
-    await database.write(keep_proof, record)
-    assert await database.read(due, taken_ms + PROOF_EVERY_MS - 1) == []
-    assert await database.read(due, taken_ms + PROOF_EVERY_MS) == [account]
-    monkeypatch.setattr(account_proofs, "WANTING_MAX", 2)
-    await database.write(want_proofs, b"\x01" * 20, taken_ms)
-    reason, _ = await refused(database.write(want_proofs, b"\x02" * 20, taken_ms))
+    assert await database.read(accounts_due_for_proof, taken_ms) == []
+    await database.write(enable_proofs, account, taken_ms)
+    await database.write(enable_proofs, account, taken_ms)
+    assert await database.read(accounts_due_for_proof, taken_ms) == [account]
+    await database.write(store_proof, record)
+    await database.write(store_proof, record)
+    assert await database.read(accounts_due_for_proof, taken_ms + PROOF_EVERY_MS - 1) == []
+    assert await database.read(accounts_due_for_proof, taken_ms + PROOF_EVERY_MS) == [account]
+    monkeypatch.setattr(account_proofs, "PROOF_ACCOUNTS_MAX", 2)
+    await database.write(enable_proofs, b"\x01" * 20, taken_ms)
+    reason, _ = await refused(database.write(enable_proofs, b"\x02" * 20, taken_ms))
     assert reason is RejectReason.QUOTA_SPENT
-    assert await database.read(due, taken_ms) == [b"\x01" * 20]
+    assert await database.read(accounts_due_for_proof, taken_ms) == [b"\x01" * 20]

@@ -17,15 +17,15 @@ from tallystick.network.ethereum.ledger_port import Wanted as WantedLogs
 from tallystick.network.iso20022.camt_writer import WITHIN_DAY
 from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas
-from tallystick.services.books.api.events import Followed, told
+from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.serializers import payment_document
 from tallystick.services.books.api.statement_rows import COLUMNS, StatementHead, statement_rows
 from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
-from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.books.queries import Wanted, history
+from tallystick.services.books.queries import PaymentQuery, history
 from tallystick.services.books.queries.payments import payment
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.time_zones import zone_of
@@ -109,7 +109,9 @@ async def relayed(scene: Scene) -> list[dict[str, Any]]:
 
 
 async def streamed(scene: Scene, account: bytes | None) -> list[dict[str, Any]]:
-    page = await scene.books.ask(told, Followed(SUPERVISOR, account, receipts=True), START)
+    page = await scene.books.ask(
+        encode_event_page, StreamSubscription(SUPERVISOR, account, receipts=True), START
+    )
     lines = page.text.decode().splitlines()
     return [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data")]
 
@@ -140,7 +142,9 @@ async def test_a_search_shows_it_as_unknown(later: Scene) -> None:
 
 
 async def test_statements_continue(later: Scene) -> None:
-    page = await later.books.ask(history, SUPERVISOR, later.bob.account, Wanted(newest_first=False))
+    page = await later.books.ask(
+        history, SUPERVISOR, later.bob.account, PaymentQuery(newest_first=False)
+    )
 
     async def lines():
         yield page.lines
@@ -159,7 +163,7 @@ async def test_the_fraud_service_skips_it(later: Scene) -> None:
 
 async def test_web3_has_neither_an_event_nor_a_failed_receipt_for_it(later: Scene) -> None:
     def read(look: Any) -> tuple[list[int], Sequence[object]]:
-        reads = LedgerReads(look, SUPERVISOR, Digests())
+        reads = LedgerReads(look, SUPERVISOR, DigestCache())
         logs = reads.transfers(WantedLogs(1, reads.height, None, None, None))
         return [each.amount_minor for each in logs], reads.payments_in(later.place.height)
 

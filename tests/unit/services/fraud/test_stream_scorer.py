@@ -10,7 +10,7 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.queries.fraud_alerts import told_health
+from tallystick.services.books.queries.fraud_alerts import last_health_report
 from tallystick.services.books.store.fraud_tables import NOTICES, STRETCHES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.config import FraudConfig
@@ -47,7 +47,7 @@ async def test_a_transfer_is_scored_afterwards_and_stands_on_the_list_with_its_r
     _, is_high, reasons = (await bank.notices())[position(last)]
     assert is_high
     assert "4 payments at or just below the per-payment limit within 24 hours" in reasons
-    now, _ = await bank.books.database.read(told_health)
+    now, _ = await bank.books.database.read(last_health_report)
     assert (now.height, now.model, now.is_approved) == (last.height, strict().digest.hex(), True)
 
 
@@ -213,7 +213,7 @@ async def test_what_the_database_has_lost_under_a_running_service_is_scored_agai
     monkeypatch.setattr(service, "tune_collector", lambda _: None)
     monkeypatch.setattr(service, "load_state", lambda *_: PaymentScorer(strict()))
     monkeypatch.setattr(service, "use_approved", lambda *_: None)
-    monkeypatch.setattr(stream_scorer, "TOLD_S", 0)
+    monkeypatch.setattr(stream_scorer, "HEALTH_REPORT_INTERVAL_S", 0)
     last = burst(bank)[-1]
     await bank.books_learn()
     config = Office(tmp_path).config
@@ -231,7 +231,7 @@ async def test_a_service_that_is_told_to_stop_records_and_saves_what_it_knows(ba
     monkeypatch.setattr(service, "tune_collector", lambda _: None)
     config = Office(tmp_path).config
     living = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
-    while await bank.books.database.read(told_health) is None:
+    while await bank.books.database.read(last_health_report) is None:
         assert not living.done()
         await asyncio.sleep(0.01)
     living.cancel()

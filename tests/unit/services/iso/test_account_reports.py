@@ -12,7 +12,7 @@ from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_D
 from tallystick.network.iso20022.values import Account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.report_entries import Nothing
+from tallystick.services.iso.report_entries import NoReportData
 from tests.books.ledgers import ALDER, BIRCH, Holder, Town
 from tests.books.lively import closed_days, day_of, lively, open_day
 from tests.unit.network.iso20022.samples import IBAN, UETR, document, one
@@ -89,7 +89,7 @@ def test_accounts_of_other_banks_are_not_told_of(filled: Filled) -> None:
     assert refused.value.reason is RejectReason.FOREIGN_ACCOUNT
 
 
-class Store(Nothing):
+class Store(NoReportData):
     """A bank that has the message of every payment, and an IBAN for each account."""
 
     def __init__(self, *names: str) -> None:
@@ -114,7 +114,7 @@ def test_reports_fit_the_published_schemas(filled: Filled, shared_vectors: Path,
     schema = etree.XMLSchema(etree.parse(folder / f"{name}.xsd"))
     paying = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
     entries = 0
-    for known in (Nothing(), Store(*paying)):
+    for known in (NoReportData(), Store(*paying)):
         for day in days()[:5]:
             for page in pages(filled, lively().alice, day, name, known=known, entries_max=4):
                 assert schema.validate(page.root), schema.error_log

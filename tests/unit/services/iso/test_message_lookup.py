@@ -13,10 +13,10 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store as taken_messages
 from tallystick.services.iso.interbank import store
-from tallystick.services.iso.interbank.envelope import Passed, Word
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.interbank.store import Key, New, Side, State
 from tallystick.services.iso.message_lookup import StoredMessages
-from tallystick.services.iso.report_entries import Nothing, Paid
+from tallystick.services.iso.report_entries import NoReportData, ReportedPayment
 from tallystick.services.iso.stored_messages import rows_for
 from tallystick.services.personal_data.key_database import open_keys
 from tallystick.services.personal_data.payee_directory import add
@@ -44,34 +44,34 @@ def vault(filled: Filled, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     vault.close()
 
 
-class Listener(Nothing):
+class Listener(NoReportData):
     """Hears which payments are asked for."""
 
     def __init__(self) -> None:
-        self.heard: set[Paid] = set()
+        self.heard: set[ReportedPayment] = set()
 
     def messages(self, connection: Any, payments: Any) -> Any:
         self.heard |= set(payments)
         return {}
 
 
-def statements(filled: Filled, known: Nothing | StoredMessages) -> list[Page]:
+def statements(filled: Filled, known: NoReportData | StoredMessages) -> list[Page]:
     alice = lively().alice
     return [
         page for day in closed_days(ZONE) for page in pages(filled, alice, day, CLOSED_DAY, known=known)
     ]  # fmt: skip
 
 
-def passed(paid: Paid) -> New:
+def passed(paid: ReportedPayment) -> New:
     """A payment's message, as our hub gave it to another bank's or got it."""
     given = paid.payer_bank == ALDER
     other = paid.payee_bank if given else paid.payer_bank
     message = one(document())
-    content = Passed(
+    content = AnnouncedPayment(
         paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor, 1, bytes(32), message.name, message.canonical, None
     )  # fmt: skip
     key = Key(Side.GIVEN if given else Side.GOT, other or 0, paid.id)
-    word = Word(1, bytes(32), bytes(64))
+    word = MessageAcknowledgement(1, bytes(32), bytes(64))
     return New(key, b"\1" * 32, message.content, content, word, None, State.ENDED)
 
 

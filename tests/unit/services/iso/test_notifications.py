@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.time_zones import UTC
 from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tallystick.services.iso.interbank.atomic_folder import STAGED, Folder
+from tallystick.services.iso.interbank.atomic_folder import STAGED, AtomicFolder
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import POSITION, FolderOutbox
 from tests.books.ledgers import ALDER, Town
@@ -69,7 +69,7 @@ async def put_all(outbox: FolderOutbox) -> None:
             await outbox.put(files, until)
 
 
-class DyingFolder(Folder):
+class DyingFolder(AtomicFolder):
     """Its process dies before one of its steps, and the reader looks before each."""
 
     def __init__(self, path: Path, death: int, reader: Reader) -> None:
@@ -147,7 +147,7 @@ def test_a_position_from_an_earlier_release_is_copied_at_the_start(tmp_path: Pat
 
 def test_what_was_staged_and_never_noted_is_deleted_at_the_start(tmp_path: Path) -> None:
     """It may name somebody who has been erased since."""
-    Folder(tmp_path).stage({"054-13-0-5a10c9.xml": b"Erika Mustermann"})
+    AtomicFolder(tmp_path).stage({"054-13-0-5a10c9.xml": b"Erika Mustermann"})
     asyncio.run(FolderOutbox(tmp_path).position())
     assert list(tmp_path.rglob("*.xml")) == []
 

@@ -7,7 +7,7 @@ from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.iso20022.values import Agent
 from tallystick.services.iso.interbank.travel_rule import missing_in
 from tallystick.services.iso.message_ids import key_of
-from tallystick.services.iso.pacs008_builder import transfer_of
+from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tests.unit.network.iso20022.samples import agent, document
 from tests.unit.network.iso20022.test_status_writer import NOW, judged
 
@@ -20,7 +20,7 @@ PARIS, MILAN = (Agent(bic, None, None, None, None) for bic in ("BANKFRPP", "BANK
 def forwarded(text: str, *agents: Agent | None) -> Message:
     order, *_, whole = read_in_parts([text.encode()])
     assert whole.faults == ()
-    made = transfer_of(order, BY, key_of(order), NOW, *agents)
+    made = pacs008_for_order(order, BY, key_of(order), NOW, *agents)
     assert isinstance(made, Message), made
     return made
 

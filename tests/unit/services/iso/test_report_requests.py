@@ -12,8 +12,8 @@ from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.iso20022.values import Account
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso.account_reports import Reporter
-from tallystick.services.iso.report_entries import Nothing
-from tallystick.services.iso.report_requests import DAYS_MAX, reports_asked
+from tallystick.services.iso.report_entries import NoReportData
+from tallystick.services.iso.report_requests import DAYS_MAX, requested_reports
 from tests.books.ledgers import ALDER, Town
 from tests.books.lively import closed_days, lively, open_day
 from tests.unit.network.iso20022.samples import IBAN, document, one, with_header
@@ -27,7 +27,7 @@ def town() -> Town:
     return lively().town
 
 
-class Numbers(Nothing):
+class Numbers(NoReportData):
     """A bank that knows Alice's IBAN."""
 
     def account(self, connection: Any, named: Account) -> bytes | None:
@@ -43,7 +43,7 @@ def answers(filled: Filled, text: str) -> list[tuple[str, Any]]:
     async def ask() -> list[bytes]:
         by = Writer("BANKDEFF", None, None, None)
         reporter = Reporter(filled.books, ALDER, by, ZONE, Numbers())
-        return [file.content async for file in reports_asked(reporter, one(text), NOW)]
+        return [file.content async for file in requested_reports(reporter, one(text), NOW)]
 
     found = []
     for content in filled.run(ask()):

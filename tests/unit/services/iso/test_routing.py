@@ -10,7 +10,7 @@ from tallystick.network.iso20022.values import Agent
 from tallystick.services.books.database import open_database
 from tallystick.services.iso.message_ids import key_of
 from tallystick.services.iso.payment_processor import Route
-from tallystick.services.iso.routing import Destinations
+from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.services.personal_data.payee_directory import add
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.tables import bind
@@ -52,7 +52,7 @@ async def paid(town, tmp_path):
     async def paid(text: str, codes: dict[str, str] | None = None, own: Agent = OWN) -> str:
         message = next(read_in_parts([text.encode()]))
         assert message.faults == ()
-        routing = Destinations(books, vault, ALDER, lambda: town.now_ms, own, codes)
+        routing = DirectoryRouter(books, vault, ALDER, lambda: town.now_ms, own, codes)
         (route,) = await routing.routes([message])
         return names[route.payee] if isinstance(route, Route) else route.reason
 

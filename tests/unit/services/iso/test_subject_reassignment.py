@@ -5,9 +5,9 @@ from types import SimpleNamespace
 from tallystick.services.books import person_separation
 from tallystick.services.books.database import open_database
 from tallystick.services.books.erasure import erase
-from tallystick.services.iso.personal_records import HUB_RECORDS
+from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.identifiers import iban_mark
-from tallystick.services.personal_data.record_kinds import Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.keys import share_one_key
 from tests.unit.network.iso20022.samples import IBAN, document
 from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
@@ -27,13 +27,13 @@ async def test_her_payment_and_its_recall_leave_with_her_and_his_payment_stays(t
         await bank.work()
 
         await person_separation.separate(
-            books, [HUB_RECORDS], *vault.meant(IBAN), {iban_mark(IBAN)}
+            books, [GATEWAY_RECORDS], *vault.meant(IBAN), {iban_mark(IBAN)}
         )
-        he, she = (Somebody(*vault.same(*vault.meant(each))) for each in (HIS, IBAN))
+        he, she = (DataSubject(*vault.same(*vault.meant(each))) for each in (HIS, IBAN))
         his, hers = [await database.read(_names, vault, each) for each in (he, she)]
         assert (his, hers) == (["pacs.008.001.08"], ["pacs.008.001.08", "camt.056.001.08"])
 
-        await erase(books, [HUB_RECORDS], he, wait_s=0)
+        await erase(books, [GATEWAY_RECORDS], he, wait_s=0)
         assert None not in vault.open_many(backup(bank))
         assert NAME.encode() in opened(bank, backup(bank))
         assert HIS.encode() not in opened(bank, backup(bank))
@@ -41,4 +41,4 @@ async def test_her_payment_and_its_recall_leave_with_her_and_his_payment_stays(t
 
 
 def _names(connection, vault, somebody):
-    return [each.says["message"] for each in HUB_RECORDS.about(connection, vault, somebody)]
+    return [each.says["message"] for each in GATEWAY_RECORDS.about(connection, vault, somebody)]

@@ -14,9 +14,9 @@ from tallystick.services.personal_data.payee_directory import (
     names_of,
     remove,
 )
-from tallystick.services.personal_data.payee_entry import payee_of, reading_of
+from tallystick.services.personal_data.payee_entry import parse_payee_query, payee_of
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
-from tallystick.services.personal_data.record_kinds import Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.personal_data.tables import STORE
 from tests.unit.services.books.conftest import database
 
@@ -58,7 +58,7 @@ async def test_a_payee_is_found_by_all_that_people_type_for_him(store, vault):
         "DEUTDEFFXXX/12 345-678": OTHER,
         "bircchzz": ROOT,
     }.items():
-        marks = reading_of(text).marks
+        marks = parse_payee_query(text).marks
         found = await store(find, vault, ALDER, marks)
         assert {each.payee.account for some in found.values() for each in some} == {account}, text
     assert await store(account_for, vault, ALDER, iban="DE89 3704 0044 0532 0130 00") == ONE
@@ -139,7 +139,7 @@ async def test_nothing_in_the_store_tells_who_is_in_the_directory(store, vault):
 
 async def test_who_is_erased_is_found_by_nothing_and_the_others_by_new_tokens(store, vault):
     await put(store, vault, payee_of("Acme", ONE, iban=IBAN), payee_of("Beta", OTHER, iban=SECOND))
-    acme = Somebody((vault.known(f"iban:{IBAN}"),), ())
+    acme = DataSubject((vault.known(f"iban:{IBAN}"),), ())
     told = await store(lambda connection: list(PAYEE_RECORDS.about(connection, vault, acme)))
     assert [(each.when_ms, each.says["name"]) for each in told] == [(NOW_MS, "Acme")]
     assert await store(PAYEE_RECORDS.erase, acme) == 1

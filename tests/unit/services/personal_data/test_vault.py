@@ -21,7 +21,7 @@ from tallystick.services.personal_data.key_database import open_keys
 from tallystick.services.personal_data.key_location import keys_url
 from tallystick.services.personal_data.person_keys import PEOPLE
 from tallystick.services.personal_data.tables import bind, link, linked, unlink
-from tallystick.services.personal_data.vault import REMEMBERED_S, Erased, Vault
+from tallystick.services.personal_data.vault import KEY_CACHE_S, Erased, Vault
 from tests.books.keys import new_vault
 
 ERIKA = name_mark("Erika Mustermann")
@@ -66,9 +66,9 @@ def test_a_key_is_remembered_for_five_seconds_and_no_longer(vault):
     person = other.person("iban:DE1")
     sealed = other.seal([person], b"data", "m")
     erase(vault, person)
-    now_s[0] = REMEMBERED_S - 0.1
+    now_s[0] = KEY_CACHE_S - 0.1
     assert other.open([person], sealed, "m") == b"data"
-    now_s[0] = REMEMBERED_S
+    now_s[0] = KEY_CACHE_S
     assert other.open([person], sealed, "m") is None
 
 
@@ -279,7 +279,7 @@ def test_nobody_passes_for_erased_because_another_thread_has_made_room(vault, mo
     sealed = vault.seal([first, second], b"text", "message")
     vault.forget()
     vault.seal([first], b"", "message")
-    monkeypatch.setattr("tallystick.services.personal_data.vault.REMEMBERED_MAX", 3)
+    monkeypatch.setattr("tallystick.services.personal_data.vault.KEY_CACHE_MAX", 3)
     read = vault.keys.read
 
     def meanwhile(work):

@@ -9,7 +9,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.network_check import WrongNetwork
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.event_reader import EventFilter
 from tests.books.ledgers import everyday, filled_books, town_genesis
@@ -38,7 +38,7 @@ async def test_it_goes_on_once_the_books_have_begun(database: Database) -> None:
 
 async def test_books_of_another_network_are_not_published(database: Database) -> None:
     other = everyday().town.genesis
-    await database.write(begin_books, other)
+    await database.write(initialize_books, other)
 
     with pytest.raises(WrongNetwork, match="belongs to another network"):
         await BooksSource(database, replace(other, name="another"), EVERYTHING).after(

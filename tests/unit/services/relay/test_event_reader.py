@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.services.books.api.serializers import event_document
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import Wanted as Question
+from tallystick.services.books.queries import PaymentQuery as Question
 from tallystick.services.books.queries import entries
 from tallystick.services.books.visibility import RULED, Viewer
 from tallystick.services.relay.cloud_events import Event

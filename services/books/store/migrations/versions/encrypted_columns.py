@@ -15,7 +15,7 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 revision = "4"
 down_revision = "3"
 
-TOGETHER = 5_000
+BATCH_ROWS = 5_000
 """Number of rows per batch."""
 _NUMBER = sa.BigInteger().with_variant(sa.Integer, "sqlite")
 
@@ -80,7 +80,7 @@ def _seal_all(
     order = [plain.c[name] for name in key]
     after: list[Any] = []
     while True:
-        some = sa.select(plain).order_by(*order).limit(TOGETHER)
+        some = sa.select(plain).order_by(*order).limit(BATCH_ROWS)
         if after:
             some = some.where(sa.tuple_(*order) > sa.tuple_(*after))
         rows = [dict(row) for row in connection.execute(some).mappings()]

@@ -185,8 +185,8 @@ class Database(SqliteDatabase):
 def test_a_stream_outlives_its_database_and_misses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(block_waiters, "AWAY_S", 0.01)
-    monkeypatch.setattr(event_streams, "AWAY_S", 0.01)
+    monkeypatch.setattr(block_waiters, "DATABASE_RETRY_S", 0.01)
+    monkeypatch.setattr(event_streams, "DATABASE_RETRY_S", 0.01)
     street = Street(tmp_path)
     database = Database(tmp_path / "books.sqlite")
     street.stage.books.database = database

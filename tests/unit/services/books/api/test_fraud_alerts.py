@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tallystick.services.books.api.fraud_alerts import OneNotice, PageOfNotices, Verdict
-from tallystick.services.books.store.fraud_tables import Drifted
+from tallystick.services.books.store.fraud_tables import DriftedFeature
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.noticed import MODEL, NEW_PAYEES, noticed_town
 from tests.books.stage import BooksStage
@@ -46,7 +46,7 @@ def test_notices_come_in_pages_with_how_the_service_goes(stage):
     assert scores(stage, f"before={first.next}") == [8_750, 7_600]
     assert scores(stage, "until=2026-01-06") == [7_600]
     assert 7_600 not in scores(stage, "since=2026-01-06")
-    drifted = (Drifted("sent_day", "payments within a day", 40),)
+    drifted = (DriftedFeature("sent_day", "payments within a day", 40),)
     stage.run(stage.database.write(STORY.write_health, drifted=drifted))
     assert (page(stage).scoring.model, page(stage).scoring.drifted) == (MODEL.hex(), ["sent_day"])
 

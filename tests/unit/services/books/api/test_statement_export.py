@@ -130,7 +130,7 @@ def test_statements_at_once_are_bounded(
     stage: BooksStage, day: Everyday, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "EXPORTS_PER_PRINCIPAL_MAX", 1)
-    room = table_export.new_room()
+    room = table_export.new_export_limiter()
     with (
         room.of("token:tester", 1),
         pytest.raises(Exception, match="Try again when one has finished"),

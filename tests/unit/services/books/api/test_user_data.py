@@ -10,7 +10,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from tallystick.services.books.cursor import place_from
+from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.webhooks import delivery, subscriptions
 from tests.books.ledgers import everyday
 from tests.books.stage import BooksStage
@@ -156,10 +156,10 @@ def test_undelivered_events_are_listed_page_by_page(stage, day, shop):
     url = f"https://127.0.0.1:{shop.port}/paid"
     number = call(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
     lost = [
-        subscriptions.Delivery(at // 2, at % 2, len(subscriptions.PAUSES_S), None, "down")
+        subscriptions.Delivery(at // 2, at % 2, len(subscriptions.RETRY_DELAYS_S), None, "down")
         for at in range(1, 203)
     ]
-    stage.run(stage.database.write(subscriptions.told, number, None, [], lost, 1))
+    stage.run(stage.database.write(subscriptions.record_results, number, None, [], lost, 1))
     path = f"/v1/webhooks/{number}/undelivered"
     first = stage.get(path, token).document
     second = stage.get(f"{path}?after={first['next']}", token).document
@@ -174,11 +174,11 @@ def test_what_was_given_up_is_counted_and_comes_when_the_bank_asks_for_it(stage,
     url = f"https://127.0.0.1:{shop.port}/paid"
     number = call(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
     payment = stage.get("/v1/payments?limit=1", token).document["payments"][0]
-    place = place_from(payment["place"]).position
+    place = parse_place(payment["place"]).position
     lost = subscriptions.Delivery(
-        place, 0, len(subscriptions.PAUSES_S), None, "it was down for days"
+        place, 0, len(subscriptions.RETRY_DELAYS_S), None, "it was down for days"
     )
-    stage.run(stage.database.write(subscriptions.told, number, None, [], [lost], 1))
+    stage.run(stage.database.write(subscriptions.record_results, number, None, [], [lost], 1))
 
     def counted():
         lines = stage.get("/metrics", stage.supervisor).body.decode().splitlines()

@@ -8,13 +8,13 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cache.local_cache import Memory
+from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.queries import (
-    Wanted,
+    PaymentQuery,
     balances,
     entries,
     history,
@@ -35,18 +35,18 @@ VIEWERS = (
 )
 
 
-def wanted_at(height: int) -> Iterator[Wanted]:
+def wanted_at(height: int) -> Iterator[PaymentQuery]:
     """Pages from every end, closed and open, and filters that find much, little and nothing."""
     for newest_first in (True, False):
         page = {"limit": 3 if newest_first else 20, "newest_first": newest_first}
-        yield Wanted(**page)
-        yield Wanted(**page, before=Place(10, 2))
-        yield Wanted(**page, after=Place(10, 2), before=Place(height + 1, 0))
-        yield Wanted(**page, amount_min=250_00)
-    yield Wanted(limit=20, status=Status.REJECTED)
-    yield Wanted(asset="EUR", limit=5)
-    yield Wanted(reason=RejectReason.UNKNOWN_CREDITOR)
-    yield Wanted(other=CEDAR, limit=5)
+        yield PaymentQuery(**page)
+        yield PaymentQuery(**page, before=Place(10, 2))
+        yield PaymentQuery(**page, after=Place(10, 2), before=Place(height + 1, 0))
+        yield PaymentQuery(**page, amount_min=250_00)
+    yield PaymentQuery(limit=20, status=Status.REJECTED)
+    yield PaymentQuery(asset="EUR", limit=5)
+    yield PaymentQuery(reason=RejectReason.UNKNOWN_CREDITOR)
+    yield PaymentQuery(other=CEDAR, limit=5)
 
 
 async def answer(books: Books, work: Callable[..., Any], *args: Any) -> Any:
@@ -63,7 +63,7 @@ async def questions(books: Books, accounts: list[bytes], height: int) -> list[An
         for wanted in wanted_at(height):
             found.append(await answer(books, payments, viewer, wanted))
             found.append(await answer(books, history, viewer, accounts[0], wanted))
-        found.append(await answer(books, entries, viewer, Wanted(limit=7)))
+        found.append(await answer(books, entries, viewer, PaymentQuery(limit=7)))
         for account in accounts:
             found.append(await answer(books, balances, viewer, account))
             found.append(await answer(books, balances, viewer, account, 9))
@@ -75,7 +75,7 @@ async def questions(books: Books, accounts: list[bytes], height: int) -> list[An
 async def written_step_by_step(database: Database, town: Town, steps: int) -> Any:
     """Yields each height at which the books stand still for a moment."""
     await database.write(migrate)
-    await database.write(begin_books, town.genesis)
+    await database.write(initialize_books, town.genesis)
     writer, draw, at = BlockWriter(), Random(steps), 0
     while at < len(town.blocks):
         some = town.blocks[at : at + draw.randint(1, 2 * len(town.blocks) // steps)]
@@ -88,7 +88,7 @@ async def test_what_is_remembered_is_what_would_be_found_now(database: Database)
     town = random_town(1, blocks=24, payments=8, customers=6)
     accounts = list(town.changed[-1])[:1]
     accounts += [account_id(town.ledger.chain, bank, 1) for bank in (ALDER, BIRCH, CEDAR)]
-    memory = Memory()
+    memory = QueryCache()
     plain, kept = Books(database, town.genesis), Books(database, town.genesis, memory)
     async for height in written_step_by_step(database, town, 5):
         if height > 12:
@@ -110,15 +110,20 @@ async def test_an_account_that_is_opened_after_somebody_named_it_and_a_new_refer
     known = len(town.blocks)
     assert town.open(BIRCH).account == future.account
     await database.write(migrate)
-    await database.write(begin_books, town.genesis)
+    await database.write(initialize_books, town.genesis)
     writer = BlockWriter()
     plain = Books(database, town.genesis, vault=vault)
-    kept = Books(database, town.genesis, Memory(), vault)
+    kept = Books(database, town.genesis, QueryCache(), vault)
 
     async def same() -> list[Any]:
-        closed = Wanted(before=Place(known, 9)), Wanted(to_ms=town.blocks[known - 1].header.time_ms)
-        asked = [(payments, viewer, each) for viewer in VIEWERS for each in (Wanted(), *closed)]
-        asked.append((history, VIEWERS[1], alice.account, Wanted()))
+        closed = (
+            PaymentQuery(before=Place(known, 9)),
+            PaymentQuery(to_ms=town.blocks[known - 1].header.time_ms),
+        )
+        asked = [
+            (payments, viewer, each) for viewer in VIEWERS for each in (PaymentQuery(), *closed)
+        ]
+        asked.append((history, VIEWERS[1], alice.account, PaymentQuery()))
         found = [await answer(kept, *question) for question in asked]
         assert found == [await answer(plain, *question) for question in asked]
         return found
@@ -129,7 +134,9 @@ async def test_an_account_that_is_opened_after_somebody_named_it_and_a_new_refer
     after = await same()
     assert len(after[6].lines) > len(before[6].lines) + 1  # Birch sees what its customer did before
     line = after[-1].lines[0]
-    await database.keep(payment_references.note, vault, [((alice.account, line.id), "INV-7")], 0)
+    await database.keep(
+        payment_references.store_references, vault, [((alice.account, line.id), "INV-7")], 0
+    )
     assert (await same())[-1].lines[0].reference == "INV-7"
 
 
@@ -143,9 +150,9 @@ async def test_an_asset_that_an_account_had_later_joins_the_sums_of_earlier_peri
     town.seal(town.issues(alice, 1_00))
     known = len(town.blocks)
     town.seal(town.issues(alice, 5_00, "EUR"))
-    await database.write(begin_books, town.genesis)
+    await database.write(initialize_books, town.genesis)
     writer = BlockWriter()
-    kept = Books(database, town.genesis, Memory())
+    kept = Books(database, town.genesis, QueryCache())
     for blocks, codes in ((town.blocks[:known], ["USD"]), (town.blocks[known:], ["EUR", "USD"])):
         await database.write(writer.write, blocks)
         held = await kept.ask(balances, VIEWERS[0], alice.account, early)
@@ -154,7 +161,7 @@ async def test_an_asset_that_an_account_had_later_joins_the_sums_of_earlier_peri
 
 
 def test_what_is_remembered_is_bounded_and_the_oldest_goes_first() -> None:
-    memory = Memory(bytes_max=100)
+    memory = QueryCache(bytes_max=100)
     for question in (b"1", b"2", b"3"):
         memory.keep(question, bytes(39))
         memory.recall(b"1", bytes)

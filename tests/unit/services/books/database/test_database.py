@@ -14,7 +14,7 @@ from tallystick.services.books.database import (
     Database,
     SqliteDatabase,
     open_database,
-    write_once_up,
+    write_when_reachable,
 )
 from tallystick.services.db.network_filesystems import network_file_system
 from tests.books.postgres import Server
@@ -113,7 +113,7 @@ async def test_books_that_start_before_their_database_wait_for_it(server: Server
     database = open_database(server.new_database())
     server.stop()
     with capture_logs() as told:
-        waiting = asyncio.create_task(write_once_up(database, sql, "select 1"))
+        waiting = asyncio.create_task(write_when_reachable(database, sql, "select 1"))
         while not told and not waiting.done():
             await asyncio.sleep(0.01)
         server.start()  # before any assertion, because later tests share this server
@@ -125,7 +125,7 @@ async def test_books_that_start_before_their_database_wait_for_it(server: Server
 async def test_a_start_does_not_wait_for_what_stays_wrong(server: Server) -> None:
     database = open_database(server.new_database().replace("/books_", "/nobodys_"))
     with pytest.raises(OperationalError, match="create it first"):
-        await write_once_up(database, sql, "select 1")
+        await write_when_reachable(database, sql, "select 1")
     await database.close()
 
 

@@ -134,7 +134,10 @@ async def test_with_a_connection_for_each_session_pgbouncer_does_no_harm(
         await database.write(migrate)
         for number in range(20):
             await database.keep(
-                payment_references.note, vault, [((bytes(20), bytes(32)), f"no. {number}")], 1
+                payment_references.store_references,
+                vault,
+                [((bytes(20), bytes(32)), f"no. {number}")],
+                1,
             )
         assert await database.read(payment_references.named, vault, "no. 19") == [
             (bytes(20), bytes(32))

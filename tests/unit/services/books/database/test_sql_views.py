@@ -7,7 +7,7 @@ import pytest
 from sqlalchemy import Connection, text
 
 from tallystick.services.books.database import Database, open_database
-from tallystick.services.books.projection.table_generations import begin_books
+from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.rebuild import rebuild
 from tests.books.ledgers import Everyday, everyday, filled_books
 from tests.books.postgres import Server
@@ -91,7 +91,7 @@ async def test_an_analyst_reads_the_views_and_nothing_else_also_after_a_rebuild(
     database = open_database(url)
     await filled_books(database, town.town)
     server.sql("CREATE ROLE analyst LOGIN")
-    await database.write(begin_books, town.town.genesis)  # the next start
+    await database.write(initialize_books, town.town.genesis)  # the next start
     analyst = open_database(url.replace("postgres@", "analyst@"))
     count = await analyst.read(rows, "SELECT count(*) FROM v1_payments")
     assert count != [(0,)]

@@ -4,9 +4,9 @@ import pytest
 
 from tallystick.network.ethereum.ledger_port import Wanted
 from tallystick.services.books.database import Database
-from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, filled_books
 from tests.unit.services.books.queries.test_plans import STORY, whole_reads
@@ -37,8 +37,8 @@ async def test_no_large_table_is_read_from_end_to_end(database: Database, viewer
         "a customer's": Viewer("a customer", accounts=frozenset({ALICE})),
     }[viewer]
 
-    def asked(look: Look, name: str, *arguments: object) -> None:
-        getattr(LedgerReads(look, who, Digests()), name)(*arguments)
+    def asked(look: ReadSnapshot, name: str, *arguments: object) -> None:
+        getattr(LedgerReads(look, who, DigestCache()), name)(*arguments)
 
     for name, question in QUESTIONS.items():
         assert await books.ask(whole_reads, asked, question) == [], name

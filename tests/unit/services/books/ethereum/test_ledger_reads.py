@@ -9,7 +9,7 @@ from tallystick.network.ethereum.ledger_port import LOGS_MAX, Wanted
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum import ledger_reads as module
-from tallystick.services.books.ethereum.digest_cache import Digests
+from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.projection.address_index import address_of
 from tallystick.services.books.projection.block_writer import BlockWriter
@@ -43,7 +43,9 @@ async def books(database: Database, day: Everyday) -> Books:
 
 
 async def ask(books: Books, viewer: Viewer, name: str, *args: object) -> Any:
-    return await books.ask(lambda look: getattr(LedgerReads(look, viewer, Digests()), name)(*args))
+    return await books.ask(
+        lambda look: getattr(LedgerReads(look, viewer, DigestCache()), name)(*args)
+    )
 
 
 def outcome_at(day: Everyday, code: str) -> Outcome:

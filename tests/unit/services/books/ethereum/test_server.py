@@ -13,7 +13,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewAsset, NewLimit
 from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.ethereum import bounds
-from tallystick.services.books.ethereum.rpc_handler import Answering
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.server import make_app
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, CENTRAL, Everyday, Town, everyday
@@ -40,7 +40,7 @@ def door(stage: BooksStage) -> Iterator[Edge]:
 
     async def start() -> tuple[ApiServer, int]:
         app = make_app(
-            stage.front, Answering(stage.books, stage.parts.watch, "1"), stage.parts.registry
+            stage.front, RpcHandler(stage.books, stage.parts.watch, "1"), stage.parts.registry
         )
         server = ApiServer(app, stage.context)
         return server, await server.start("127.0.0.1", 0)
@@ -100,7 +100,7 @@ def test_the_log_has_no_token_whatever_happens(
         raise RuntimeError("a fault of ours")
 
     with capture_logs() as lines:
-        monkeypatch.setattr(Answering, "answer", broken)
+        monkeypatch.setattr(RpcHandler, "answer", broken)
         assert ask(door, "/" + stage.supervisor).status == 500
         monkeypatch.undo()
         ask(door, "/" + stage.supervisor + "x")
@@ -180,7 +180,7 @@ def test_an_asset_that_was_added_after_the_founding_has_a_contract(tmp_path: Pat
     alice = town.open(ALDER)
     town.raise_level()
     with BooksStage(tmp_path, town) as stage:
-        answering = Answering(stage.books, stage.parts.watch, "1")
+        answering = RpcHandler(stage.books, stage.parts.watch, "1")
         contract = "0x" + answering.assets.contract("BHD").hex()
 
         def asked(method: str, *params: object) -> Any:

@@ -3,13 +3,13 @@
 import pytest
 from sqlalchemy import select
 
-from tallystick.services.books.cursor import last_of
+from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tests.books.ledgers import filled_books, random_town
 
 
-def balances_at(look: Look, height: int) -> dict[tuple[bytes, str], int]:
+def balances_at(look: ReadSnapshot, height: int) -> dict[tuple[bytes, str], int]:
     """Of every account and asset, after the last entry up to this height."""
     tables = look.tables
     entries, accounts, assets = tables.entries, tables.accounts, tables.assets
@@ -17,7 +17,7 @@ def balances_at(look: Look, height: int) -> dict[tuple[bytes, str], int]:
         select(accounts.c.account, assets.c.code, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
         .join(assets, entries.c.asset == assets.c.number)
-        .where(entries.c.position <= last_of(height), assets.c.exponent.is_not(None))
+        .where(entries.c.position <= last_position_in(height), assets.c.exponent.is_not(None))
         .order_by(entries.c.position, entries.c.side)
     )
     return {(account, code): balance_minor for account, code, balance_minor in rows}

@@ -7,20 +7,20 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.block_store.receipts import receipt_at
-from tallystick.services.books.cursor import Place, last_of
+from tallystick.services.books.cursor import Place, last_position_in
 from tallystick.services.books.database import Database
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tests.books.ledgers import filled_books
 from tests.books.waiting import waiting_town
 
 
-def balances_at(look: Look, height: int) -> dict[bytes, int]:
+def balances_at(look: ReadSnapshot, height: int) -> dict[bytes, int]:
     """What each account has in USD after this block."""
     entries, accounts = look.tables.entries, look.tables.accounts
     rows = look.connection.execute(
         select(accounts.c.account, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
-        .where(entries.c.position <= last_of(height))
+        .where(entries.c.position <= last_position_in(height))
         .order_by(entries.c.position, entries.c.side)
     )
     return dict(tuple(row) for row in rows)
@@ -45,7 +45,7 @@ async def test_who_waits_and_where_the_others_ended_stands_in_one_table(
     stage = waiting_town()
     books = await filled_books(database, stage.town)
 
-    def waits(look: Look) -> dict[bytes, int | None]:
+    def waits(look: ReadSnapshot) -> dict[bytes, int | None]:
         table = look.tables.waits.c
         return dict(
             tuple(row) for row in look.connection.execute(select(table.digest, table.ended))

@@ -8,21 +8,24 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import account_id
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.address_index import address_of
-from tallystick.services.books.projection.block_writer import AnotherWriter, BlockWriter
-from tallystick.services.books.projection.table_generations import begin_books, standing
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.tables import STRETCH
+from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
+from tallystick.services.books.projection.table_generations import (
+    generation_state,
+    initialize_books,
+)
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.tables import CHUNK_ENTRIES
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Town, everyday, filled_books
 from tests.sim.crypto import spend_public
 
 
-def account_row(look: Look, account: bytes) -> dict[str, object]:
+def account_row(look: ReadSnapshot, account: bytes) -> dict[str, object]:
     table = look.tables.accounts
     row = look.connection.execute(select(table).where(table.c.account == account)).one()
     return dict(row._mapping)
 
 
-def spenders_of(look: Look, account: bytes) -> set[bytes]:
+def spenders_of(look: ReadSnapshot, account: bytes) -> set[bytes]:
     """Addresses that can spend from it alone."""
     keys, accounts = look.tables.keys, look.tables.accounts
     found = select(keys.c.address).join_from(keys, accounts, keys.c.account == accounts.c.number)
@@ -73,7 +76,7 @@ async def test_invented_codes_share_one_entry_each_account(database: Database) -
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(*(town.pays(alice, bob, 1, code) for code in ("XYZ", "XYX", "XYZ")))
 
-    def found(look: Look) -> tuple[list[int], list[str]]:
+    def found(look: ReadSnapshot) -> tuple[list[int], list[str]]:
         entries, payments, assets = look.tables.entries, look.tables.payments, look.tables.assets
         named = select(assets.c.code).join_from(
             payments, assets, payments.c.asset == assets.c.number
@@ -96,12 +99,12 @@ async def test_each_stretch_of_entries_has_its_lowest_balance(database: Database
         )
     books = await filled_books(database, town)
 
-    def compared(look: Look) -> int:
+    def compared(look: ReadSnapshot) -> int:
         entries, stretches = look.tables.entries, look.tables.stretches
         balances = select(entries.c.balance_minor, entries.c.position).order_by(entries.c.position)
         for row in look.connection.execute(select(stretches)):
             its = balances.where(entries.c.account == row.account, entries.c.asset == row.asset)
-            lines = [tuple(each) for each in look.connection.execute(its.limit(STRETCH))]
+            lines = [tuple(each) for each in look.connection.execute(its.limit(CHUNK_ENTRIES))]
             assert lines[-1][1] == row.position
             assert min(lines) == (row.lowest_minor, row.lowest_at)
         return len(look.connection.execute(select(stretches)).all())
@@ -111,14 +114,14 @@ async def test_each_stretch_of_entries_has_its_lowest_balance(database: Database
 
 async def test_two_writers_never_write_one_block_twice(database: Database) -> None:
     town = everyday().town
-    await database.write(begin_books, town.genesis)
+    await database.write(initialize_books, town.genesis)
     first, second = BlockWriter(), BlockWriter()
     await database.write(first.write, town.blocks[:3])
-    with pytest.raises(AnotherWriter) as stopped:
+    with pytest.raises(ConcurrentWriter) as stopped:
         await database.write(second.write, town.blocks[:3])
     assert stopped.value.height == 3
     await database.write(second.write, town.blocks[3:6])
-    with pytest.raises(AnotherWriter):
+    with pytest.raises(ConcurrentWriter):
         await database.write(first.write, town.blocks[3:])
     await database.write(first.write, town.blocks[6:])
 
@@ -127,7 +130,7 @@ async def test_a_writer_whose_transaction_was_lost_writes_the_same_blocks_again(
     database: Database,
 ) -> None:
     town = everyday().town
-    await database.write(begin_books, town.genesis)
+    await database.write(initialize_books, town.genesis)
     writer = BlockWriter()
 
     def lost(connection: Connection) -> None:
@@ -138,14 +141,14 @@ async def test_a_writer_whose_transaction_was_lost_writes_the_same_blocks_again(
     with pytest.raises((ConnectionResetError, OperationalError)):
         await database.write(lost)
     await database.write(writer.write, town.blocks[4:])
-    found = await database.write(standing)
+    found = await database.write(generation_state)
     assert found is not None
     assert found.height == len(town.blocks)
 
 
 async def test_books_of_another_network_are_refused(database: Database) -> None:
     genesis = Town().genesis
-    await database.write(begin_books, genesis)
-    await database.write(begin_books, genesis)
+    await database.write(initialize_books, genesis)
+    await database.write(initialize_books, genesis)
     with pytest.raises(OperationalError, match="another network"):
-        await database.write(begin_books, replace(genesis, name="another town"))
+        await database.write(initialize_books, replace(genesis, name="another town"))

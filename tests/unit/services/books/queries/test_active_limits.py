@@ -8,7 +8,7 @@ from tallystick.network.wire.transactions import NewAsset, NewLimit, NewTier
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import create_generation
-from tallystick.services.books.queries import accounts_of, asset_codes, limits_now, usage
+from tallystick.services.books.queries import accounts_of, asset_codes, current_limits, usage
 from tallystick.services.books.tables import tables_of
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Holder, Town, filled_books
@@ -40,7 +40,7 @@ async def test_limits_tiers_and_assets_are_those_of_the_ledger(database: Databas
     town, alice = changed_town()
     books = await filled_books(database, town)
     ledger = town.ledger
-    assert set(await books.ask(limits_now)) == set(in_force(town.limits(), ledger.height + 1))
+    assert set(await books.ask(current_limits)) == set(in_force(town.limits(), ledger.height + 1))
     assert await books.ask(asset_codes) == ("CHF", "EUR", "GBP", "JPY", "USD")
     used = {each.asset.code: each for each in await books.ask(usage, SUPERVISOR, alice.account)}
     assert (used["USD"].cap_minor, used["USD"].headroom_minor) == (70_00, 70_00)

@@ -15,7 +15,8 @@ from tallystick.network.wire.transactions import Issue, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries import (
-    Wanted,
+    PaymentQuery,
+    affected_accounts,
     balances,
     curve,
     entries,
@@ -23,7 +24,6 @@ from tallystick.services.books.queries import (
     index_scan,
     payments,
     statement,
-    touched,
 )
 from tallystick.services.books.view_models import Line
 from tallystick.services.books.visibility import Viewer
@@ -92,10 +92,12 @@ def same(line: Line, entry: Entry) -> bool:
     return said == is_ and other == entry.other
 
 
-def all_lines(ask: Ask, question: Callable[..., Any], *args: Any, wanted: Wanted) -> list[Any]:
+def all_lines(
+    ask: Ask, question: Callable[..., Any], *args: Any, wanted: PaymentQuery
+) -> list[Any]:
     """Every page, one after the other."""
     found: list[Any] = []
-    following: Wanted | None = wanted
+    following: PaymentQuery | None = wanted
     while following is not None:
         page = ask(question, *args, following)
         assert len(page.lines) <= wanted.limit + 1
@@ -119,18 +121,18 @@ def test_a_history_is_whole_whatever_the_size_of_its_pages(ask: Ask) -> None:
         (busy, 200, False),
     ):
         its = [entry for entry in book() if entry.account == account]
-        wanted = Wanted(limit=limit, newest_first=newest_first)
+        wanted = PaymentQuery(limit=limit, newest_first=newest_first)
         lines = all_lines(ask, history, SUPERVISOR, account, wanted=wanted)
         check(lines, its, newest_first)
 
 
-def filters() -> Iterator[tuple[str, Wanted, Callable[[Entry], bool]]]:
+def filters() -> Iterator[tuple[str, PaymentQuery, Callable[[Entry], bool]]]:
     """A wish, and what it means of an entry."""
     other = people()[1]
     times = [block.header.time_ms for block in town().blocks]
     early, late = times[len(times) // 3], times[2 * len(times) // 3]
     some = next(entry for entry in book() if entry.moved_minor < 0)
-    plain = Wanted(limit=9)
+    plain = PaymentQuery(limit=9)
     yield "asset", replace(plain, asset="EUR"), lambda one: one.asset == "EUR"
     yield "mistaken asset", replace(plain, asset="XYZ"), lambda one: one.asset == "XYZ"
     yield "counterparty", replace(plain, other=other), lambda one: one.other == other
@@ -203,7 +205,7 @@ def test_a_bank_follows_all_its_accounts_in_the_order_in_which_money_moved(
 ) -> None:
     for bank in (ALDER, BIRCH):
         viewer = Viewer("bank", participant=bank)
-        lines = all_lines(ask, entries, viewer, wanted=Wanted(limit=5, newest_first=False))
+        lines = all_lines(ask, entries, viewer, wanted=PaymentQuery(limit=5, newest_first=False))
         its = []
         for entry in book():
             account = town().ledger.account(entry.account)
@@ -266,5 +268,5 @@ def test_a_new_block_names_the_accounts_that_it_concerns(ask: Ask) -> None:
     last = len(town().blocks)
     concerned = {entry.account for entry in book() if entry.place.height == last}
     behind = Place(last - 1, 2**20 - 1)
-    assert ask(touched, behind) == concerned
-    assert ask(touched, Place(last, 2**20 - 1)) == frozenset()
+    assert ask(affected_accounts, behind) == concerned
+    assert ask(affected_accounts, Place(last, 2**20 - 1)) == frozenset()

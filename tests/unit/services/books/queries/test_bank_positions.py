@@ -8,16 +8,16 @@ import pytest
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books import queries
 from tallystick.services.books.queries import (
-    WantedAccounts,
+    AccountQuery,
     account_balances,
     accounts_of,
+    accounts_with_balances,
     as_of,
     balances,
-    held_accounts,
     positions,
     supplies,
 )
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, START_MS, SUPPLY_CAP_MINOR, Town, random_town
 from tests.unit.services.books.queries.conftest import Ask
@@ -32,7 +32,7 @@ def town() -> Town:
     return random_town(33, blocks=30, payments=25, customers=9, pause_ms=4 * QUARTER_MS)
 
 
-def added_up(look: Look) -> Counter[tuple[int, str]]:
+def added_up(look: ReadSnapshot) -> Counter[tuple[int, str]]:
     """(bank, asset) → the sum over its accounts, one by one."""
     found: Counter[tuple[int, str]] = Counter()
     for known in accounts_of(look, SUPERVISOR, limit=200):
@@ -48,7 +48,9 @@ def times() -> list[int]:
 
 
 def test_a_banks_position_is_the_sum_of_its_accounts_at_any_time(ask: Ask) -> None:
-    def both(look: Look, time_ms: int) -> tuple[Counter[tuple[int, str]], Counter[tuple[int, str]]]:
+    def both(
+        look: ReadSnapshot, time_ms: int
+    ) -> tuple[Counter[tuple[int, str]], Counter[tuple[int, str]]]:
         then = as_of(look, time_ms)
         said = positions(then, SUPERVISOR)
         return added_up(then), +Counter({(each.participant, each.asset.code): each.balance_minor for each in said})  # fmt: skip
@@ -78,23 +80,28 @@ def test_money_in_circulation_is_what_was_issued_and_has_left_its_issuer(ask: As
 
 
 def test_accounts_with_the_most_of_an_asset_come_first_page_by_page(ask: Ask) -> None:
-    whole = ask(held_accounts, SUPERVISOR, WantedAccounts(asset="USD", limit=200))
+    whole = ask(accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD", limit=200))
     amounts = [each.balances[0].balance_minor for each in whole]
     assert amounts == sorted(amounts, reverse=True)
     assert sum(amounts) == sum(each.balance_minor for each in ask(positions, SUPERVISOR) if each.asset.code == "USD")  # fmt: skip
     after, found = None, []
-    while page := ask(held_accounts, SUPERVISOR, WantedAccounts(asset="USD", after=after, limit=2)):
+    while page := ask(
+        accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD", after=after, limit=2)
+    ):
         found += page
         after = page[-1].known.account
     assert tuple(found) == whole
     least = amounts[2]
-    assert len(ask(held_accounts, SUPERVISOR, WantedAccounts(asset="USD", least_minor=least))) == 3
-    own = ask(held_accounts, ALDERS, WantedAccounts(asset="USD"))
+    assert (
+        len(ask(accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD", least_minor=least)))
+        == 3
+    )
+    own = ask(accounts_with_balances, ALDERS, AccountQuery(asset="USD"))
     assert {each.known.participant for each in own} == {ALDER}
 
 
 def test_without_an_asset_each_account_stands_with_all_that_it_holds(ask: Ask) -> None:
-    found = ask(held_accounts, ALDERS, WantedAccounts())
+    found = ask(accounts_with_balances, ALDERS, AccountQuery())
     assert [each.known for each in found] == list(ask(accounts_of, ALDERS))
     assert any(len(each.balances) == 3 for each in found)
 
@@ -104,5 +111,5 @@ def test_more_accounts_than_can_be_sorted_are_refused_with_a_way_out(
 ) -> None:
     monkeypatch.setattr(account_balances, "SORTED_MAX", 5)
     with pytest.raises(Refused, match="Filter by bank"):
-        ask(held_accounts, SUPERVISOR, WantedAccounts(asset="USD"))
-    assert ask(queries.held_accounts, SUPERVISOR, WantedAccounts())
+        ask(accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD"))
+    assert ask(queries.accounts_with_balances, SUPERVISOR, AccountQuery())

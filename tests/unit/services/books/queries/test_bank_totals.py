@@ -16,7 +16,7 @@ from tallystick.services.books.queries import (
     accounts_of,
     flows,
     near_limits,
-    refusals,
+    rejection_counts,
     throughput,
     usage,
 )
@@ -108,7 +108,7 @@ def test_rejections_stand_beside_those_of_a_usual_day(ask: Ask) -> None:
             elif reason and (time_ms - begin) % 86_400_000 < part:
                 before[reason] += 1
     found, usual = defaultdict(int), defaultdict(float)
-    for each in ask(refusals, SUPERVISOR, begin, town().now_ms + 1):
+    for each in ask(rejection_counts, SUPERVISOR, begin, town().now_ms + 1):
         found[each.reason.number] += each.payments
         usual[each.reason.number] += each.usual * 7
     assert {key: value for key, value in found.items() if value} == now

@@ -8,7 +8,7 @@ from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import LIMIT_MAX, Wanted
+from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.view_models import AsOf, Page
 
 
@@ -23,7 +23,7 @@ from tallystick.services.books.view_models import AsOf, Page
     ],
 )
 def test_what_lies_within_the_bounds_is_taken(given: dict[str, Any]) -> None:
-    assert Wanted(**given).newest_first
+    assert PaymentQuery(**given).newest_first
 
 
 @pytest.mark.parametrize(
@@ -38,13 +38,15 @@ def test_what_lies_within_the_bounds_is_taken(given: dict[str, Any]) -> None:
 )
 def test_what_lies_beyond_is_refused_with_a_sentence(given: dict[str, Any]) -> None:
     with pytest.raises(Refused) as refused:
-        Wanted(**given)
+        PaymentQuery(**given)
     assert refused.value.reason is RejectReason.BAD_REQUEST
     assert refused.value.detail.endswith(".")
 
 
 def test_the_next_question_goes_on_in_the_same_direction() -> None:
     page: Page[Any] = Page((), AsOf(9, 0), Place(5, 1))
-    assert Wanted().next(page) == Wanted(before=Place(5, 1))
-    assert Wanted(newest_first=False).next(page) == Wanted(newest_first=False, after=Place(5, 1))
-    assert Wanted().next(Page((), AsOf(9, 0), None)) is None
+    assert PaymentQuery().next(page) == PaymentQuery(before=Place(5, 1))
+    assert PaymentQuery(newest_first=False).next(page) == PaymentQuery(
+        newest_first=False, after=Place(5, 1)
+    )
+    assert PaymentQuery().next(Page((), AsOf(9, 0), None)) is None

@@ -8,23 +8,23 @@ from sqlalchemy import update
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
-from tallystick.services.books.fraud_dispositions import give_verdict
+from tallystick.services.books.fraud_dispositions import record_disposition
 from tallystick.services.books.fraud_views import Verdict
 from tallystick.services.books.queries import fraud_alerts as questions
 from tallystick.services.books.queries.fraud_alerts import (
     BEHIND_MS,
     OF_ANOTHER_BANK,
     SILENT_MS,
-    WantedNotices,
-    judged_between,
-    notice_at,
+    FraudAlertQuery,
+    alerts_reviewed_between,
+    fraud_alerts_at,
     notices,
-    notices_at,
+    require_fraud_alert,
     scoring,
 )
 from tallystick.services.books.store.fraud_dispositions import verdicts
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, SUPERVISOR, VERDICTS
-from tallystick.services.books.visibility import SEEN, Shown, Side, Viewer
+from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer, ViewerSide
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.noticed import AMOUNT, GATHERS, NEW_PAYEES, PASSES_ON, SCORES, noticed_town
 from tests.unit.services.books.queries import test_plans
@@ -60,23 +60,25 @@ def names(found):
 
 
 def listed(ask, viewer, **wanted):
-    return names(ask(notices, viewer, WantedNotices(**wanted)).lines)
+    return names(ask(notices, viewer, FraudAlertQuery(**wanted)).lines)
 
 
 def judge(filled, viewer, name, is_fraud, at_ms=NOW_MS, compliance=True):
     place = STORY.place(name)
     filled.run(
-        give_verdict(filled.books, viewer, place, at_ms, is_fraud=is_fraud, compliance=compliance)
+        record_disposition(
+            filled.books, viewer, place, at_ms, is_fraud=is_fraud, compliance=compliance
+        )
     )
 
 
 def test_a_notice_is_for_the_payers_bank_and_the_supervisor(ask):
-    sides = {side for side, shown in SEEN.items() if Shown.NOTICE in shown}
-    assert sides == {Side.SUPERVISOR, Side.PAYER_BANK}
+    sides = {side for side, shown in VISIBLE_DETAILS.items() if PaymentDetail.NOTICE in shown}
+    assert sides == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK}
     assert listed(ask, ALDER_BANK) == ALDERS
     assert listed(ask, BIRCH_BANK) == ["of bob"]
     assert set(listed(ask, EVERYTHING)) == {*ALDERS, "of bob"}
-    assert names(ask(notices_at, BIRCH_BANK, NAMES).values()) == ["of bob"]
+    assert names(ask(fraud_alerts_at, BIRCH_BANK, NAMES).values()) == ["of bob"]
 
 
 @pytest.mark.parametrize("who", STRANGERS)
@@ -85,8 +87,8 @@ def test_a_customer_learns_nothing_by_any_question(filled, ask, who):
     filled.write(STORY.write_health)
     judge(filled, ALDER_BANK, "abroad", True)
     assert listed(ask, viewer) == []
-    assert ask(notices_at, viewer, NAMES) == {}
-    assert ask(judged_between, viewer, 0, NOW_MS + 1, 10) == ()
+    assert ask(fraud_alerts_at, viewer, NAMES) == {}
+    assert ask(alerts_reviewed_between, viewer, 0, NOW_MS + 1, 10) == ()
     assert ask(scoring, viewer, NOW_MS) is None
     with pytest.raises(Refused) as refused:
         judge(filled, viewer, "abroad", False)
@@ -109,7 +111,7 @@ def test_a_row_that_names_the_wrong_bank_shows_that_bank_nothing(filled, ask):
 
 def test_what_another_banks_customer_does_is_one_sentence_without_figures(ask):
     def reasons(viewer, name):
-        return ask(notice_at, viewer, STORY.place(name)).reasons
+        return ask(require_fraud_alert, viewer, STORY.place(name)).reasons
 
     whole = (NEW_PAYEES, GATHERS, AMOUNT, PASSES_ON)
     assert reasons(ALDER_BANK, "abroad") == (NEW_PAYEES, OF_ANOTHER_BANK, AMOUNT)
@@ -117,14 +119,16 @@ def test_what_another_banks_customer_does_is_one_sentence_without_figures(ask):
 
 
 def test_a_payment_that_waited_has_one_notice_at_both_its_places(ask):
-    began, ended = (ask(notice_at, ALDER_BANK, STORY.place(n)) for n in ("let go", "settled later"))
+    began, ended = (
+        ask(require_fraud_alert, ALDER_BANK, STORY.place(n)) for n in ("let go", "settled later")
+    )
     assert began == ended
     assert (began.score, began.ended.place) == (SCORES["let go"], STORY.place("settled later"))
-    assert not ask(notice_at, ALDER_BANK, STORY.place("waits, low")).is_high
+    assert not ask(require_fraud_alert, ALDER_BANK, STORY.place("waits, low")).is_high
 
 
 def test_a_score_says_how_rare_it_is(ask):
-    notice = ask(notice_at, ALDER_BANK, STORY.place("abroad"))
+    notice = ask(require_fraud_alert, ALDER_BANK, STORY.place("abroad"))
     rare = [replace(notice, score=each).one_in for each in (0, 2_500, 5_000, 7_500, 8_750, 10_000)]
     assert rare == [1, 10, 100, 1_000, 3_200, 10_000]
 
@@ -137,7 +141,7 @@ def test_each_house_has_one_word_and_a_bank_takes_nothing_off_the_supervisors_li
     assert "abroad" in listed(ask, EVERYTHING, judged=False)
     judge(filled, EVERYTHING, "abroad", True)
     place = STORY.place("abroad")
-    ours, his = (ask(notice_at, viewer, place) for viewer in (ALDER_BANK, EVERYTHING))
+    ours, his = (ask(require_fraud_alert, viewer, place) for viewer in (ALDER_BANK, EVERYTHING))
     assert (ours.verdict, ours.bank_verdict) == (Verdict(False, "carl", NOW_MS), None)
     assert (his.verdict, his.bank_verdict) == (Verdict(True, "sue", NOW_MS), ours.verdict)
     kept = filled.run(filled.books.database.read(verdicts))
@@ -158,28 +162,30 @@ def test_a_changed_verdict_keeps_its_history_and_a_bank_sees_only_its_own(filled
     judge(filled, EVERYTHING, "abroad", False, 7)
     judge(filled, EVERYTHING, "abroad", True, 8)
     place = STORY.place("abroad")
-    bank, supervisor = (ask(notice_at, viewer, place) for viewer in (ALDER_BANK, EVERYTHING))
+    bank, supervisor = (
+        ask(require_fraud_alert, viewer, place) for viewer in (ALDER_BANK, EVERYTHING)
+    )
     earlier = (Verdict(False, "officer 1", 1), Verdict(True, "officer 0", 0))
     assert (bank.earlier_verdicts, bank.earlier_bank_verdicts) == (earlier, ())
     assert supervisor.earlier_verdicts == (Verdict(False, "sue", 7),)
     assert supervisor.earlier_bank_verdicts == earlier
     monkeypatch.setattr(questions, "EARLIER_VERDICTS_MAX", 1)
-    assert ask(notice_at, ALDER_BANK, place).earlier_verdicts == earlier[:1]
+    assert ask(require_fraud_alert, ALDER_BANK, place).earlier_verdicts == earlier[:1]
 
 
 def test_a_name_longer_than_its_column_is_cut(filled, ask):
     judge(filled, replace(ALDER_BANK, name="token:\0" + "n" * 161), "abroad", True)
-    assert ask(notice_at, ALDER_BANK, STORY.place("abroad")).verdict.author == "n" * 160
+    assert ask(require_fraud_alert, ALDER_BANK, STORY.place("abroad")).verdict.author == "n" * 160
 
 
 def test_a_day_that_is_over_is_as_it_was(filled, ask):
     def then(look, judged):
-        wanted = WantedNotices(judged=judged, judged_before_ms=MIDNIGHT_MS)
+        wanted = FraudAlertQuery(judged=judged, judged_before_ms=MIDNIGHT_MS)
         return names(notices(queries.as_of(look, MIDNIGHT_MS), ALDER_BANK, wanted).lines)
 
     judge(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS)
     assert (ask(then, False), ask(then, True)) == (["yesterday"], [])
-    assert names(ask(judged_between, ALDER_BANK, MIDNIGHT_MS, NOW_MS, 10)) == ["yesterday"]
+    assert names(ask(alerts_reviewed_between, ALDER_BANK, MIDNIGHT_MS, NOW_MS, 10)) == ["yesterday"]
     judge(filled, ALDER_BANK, "yesterday", True, MIDNIGHT_MS - 1)
     assert (ask(then, False), ask(then, True)) == ([], ["yesterday"])
     judge(filled, ALDER_BANK, "yesterday", False, NOW_MS)  # a later change does not reopen it
@@ -193,7 +199,7 @@ def test_pages_and_searches_that_stop_early_lose_nothing(filled, ask, monkeypatc
     monkeypatch.setattr(questions, "SEARCHED_MAX", searched)
     for name in ALDERS[:3]:
         judge(filled, ALDER_BANK, name, False)
-    wanted = WantedNotices(judged=False, limit=limit)
+    wanted = FraudAlertQuery(judged=False, limit=limit)
     pages = [ask(notices, ALDER_BANK, wanted)]
     assert (pages[0].searched_to is not None) == (searched < len(ALDERS))
     while pages[-1].next is not None:
@@ -205,9 +211,12 @@ def test_pages_and_searches_that_stop_early_lose_nothing(filled, ask, monkeypatc
 def test_no_question_reads_all_notices_or_verdicts(ask, monkeypatch, viewer):
     large = (*test_plans.LARGE, NOTICES.name, VERDICTS.name, "fraud_verdict_history")
     monkeypatch.setattr(test_plans, "LARGE", large)
-    assert ask(test_plans.whole_reads, notices, (viewer, WantedNotices(judged=False))) == []
-    assert ask(test_plans.whole_reads, judged_between, (viewer, 0, NOW_MS, 10)) == []
-    assert ask(test_plans.whole_reads, notice_at, (viewer, STORY.place("settled later"))) == []
+    assert ask(test_plans.whole_reads, notices, (viewer, FraudAlertQuery(judged=False))) == []
+    assert ask(test_plans.whole_reads, alerts_reviewed_between, (viewer, 0, NOW_MS, 10)) == []
+    assert (
+        ask(test_plans.whole_reads, require_fraud_alert, (viewer, STORY.place("settled later")))
+        == []
+    )
 
 
 def test_the_service_is_silent_or_behind_only_beyond_its_bounds(filled, ask):
@@ -230,8 +239,8 @@ def test_a_store_without_the_tables_has_nothing_to_tell(filled, ask):
     filled.write(lambda connection: [table.drop(connection) for table in tables])
     try:
         assert listed(ask, EVERYTHING) == []
-        assert ask(notices_at, EVERYTHING, NAMES) == {}
-        assert ask(judged_between, EVERYTHING, 0, NOW_MS, 10) == ()
+        assert ask(fraud_alerts_at, EVERYTHING, NAMES) == {}
+        assert ask(alerts_reviewed_between, EVERYTHING, 0, NOW_MS, 10) == ()
         assert ask(scoring, EVERYTHING, NOW_MS) is None
         assert filled.run(filled.books.database.read(verdicts)) == []
     finally:

@@ -8,18 +8,18 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
 from tallystick.services.books.queries import (
-    WantedChanges,
+    ChangeQuery,
     accounts_of,
     as_of,
     asset_codes,
-    decisions,
-    limits_now,
+    current_limits,
+    current_roles,
+    governance_changes_page,
     near_limits,
-    roles_now,
     usage,
 )
-from tallystick.services.books.read_snapshot import Look
-from tallystick.services.books.view_models import Decided
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import ChangeKind
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town
 from tests.unit.services.books.queries.conftest import Ask
@@ -63,13 +63,13 @@ def _next_day(lived: Town) -> None:
     NOONS.append(lived.now_ms)
 
 
-def then(look: Look, day: int, work, *arguments):  # type: ignore[no-untyped-def]
+def then(look: ReadSnapshot, day: int, work, *arguments):  # type: ignore[no-untyped-def]
     """What `work` answers about the end of a day."""
     return work(as_of(look, NOONS[day]), *arguments)
 
 
 def test_of_two_changes_of_a_limit_both_are_told_with_what_was_before(ask: Ask) -> None:
-    page = ask(decisions, SUPERVISOR, WantedChanges(asset="USD"))
+    page = ask(governance_changes_page, SUPERVISOR, ChangeQuery(asset="USD"))
     told = [(each.before, each.after) for change in page.lines for each in change.decisions]
     assert told == [(4_000_00, 3_000_00), (CAP_MINOR, 4_000_00)]
     newest = page.lines[0]
@@ -78,37 +78,43 @@ def test_of_two_changes_of_a_limit_both_are_told_with_what_was_before(ask: Ask) 
 
 
 def test_one_signature_may_change_an_asset_limits_a_tier_and_a_role(ask: Ask) -> None:
-    whole = ask(decisions, SUPERVISOR, WantedChanges(limit=1))
+    whole = ask(governance_changes_page, SUPERVISOR, ChangeQuery(limit=1))
     assert whole.next == whole.lines[0].place
     (change,) = whole.lines
     kinds = [each.kind for each in change.decisions]
-    assert kinds == [Decided.LIMIT, Decided.LIMIT, Decided.TIER, Decided.ASSET, Decided.ROLE]
+    assert kinds == [
+        ChangeKind.LIMIT,
+        ChangeKind.LIMIT,
+        ChangeKind.TIER,
+        ChangeKind.ASSET,
+        ChangeKind.ROLE,
+    ]
     _, _, tier, asset, role = change.decisions
     assert (tier.before, tier.after) == (2, 3)
     assert asset.asset is not None
     assert (asset.asset.code, asset.after) == ("GBP", 10**9)
     assert role.role == "compliance"
     assert [each and each.participant for each in (role.holder_before, role.holder)] == [CENTRAL, BIRCH]  # fmt: skip
-    rest = ask(decisions, SUPERVISOR, WantedChanges(before=whole.next))
+    rest = ask(governance_changes_page, SUPERVISOR, ChangeQuery(before=whole.next))
     assert len(rest.lines) == 2
 
 
 def test_the_tier_of_a_customer_is_told_to_his_bank_and_to_no_other(ask: Ask) -> None:
     alice = PEOPLE["alice"].account
     alder, birch = Viewer("a", participant=ALDER), Viewer("b", participant=BIRCH)
-    (change,) = ask(decisions, alder, WantedChanges(account=alice)).lines
+    (change,) = ask(governance_changes_page, alder, ChangeQuery(account=alice)).lines
     assert [each.after for each in change.decisions] == [3]
-    assert ask(decisions, birch, WantedChanges(kind=Decided.TIER)).lines == ()
+    assert ask(governance_changes_page, birch, ChangeQuery(kind=ChangeKind.TIER)).lines == ()
     with pytest.raises(Refused):
-        ask(decisions, birch, WantedChanges(account=alice))
+        ask(governance_changes_page, birch, ChangeQuery(account=alice))
 
 
 @pytest.mark.control(
     "AML same decision", "a query for a past day shows the rules in force on that day"
 )
 def test_a_past_day_shows_the_limits_tiers_assets_and_roles_of_then(ask: Ask) -> None:
-    def cap(look: Look, day: int) -> int:
-        limits = then(look, day, limits_now)
+    def cap(look: ReadSnapshot, day: int) -> int:
+        limits = then(look, day, current_limits)
         return latest(limits)[1, "USD", 2].limit_minor
 
     assert [ask(cap, day) for day in range(3)] == [CAP_MINOR, 4_000_00, 3_000_00]
@@ -120,8 +126,8 @@ def test_a_past_day_shows_the_limits_tiers_assets_and_roles_of_then(ask: Ask) ->
     assert {each.account: each.tier for each in ask(accounts_of, alder)}[alice] == 3
     assert "GBP" not in ask(then, 2, asset_codes)
     assert "GBP" in ask(asset_codes)
-    assert ask(then, 2, roles_now)["compliance"][0].participant == CENTRAL
-    assert ask(roles_now)["compliance"][0].participant == BIRCH
+    assert ask(then, 2, current_roles)["compliance"][0].participant == CENTRAL
+    assert ask(current_roles)["compliance"][0].participant == BIRCH
 
 
 def test_who_was_near_a_limit_stands_under_his_own_day_alone(ask: Ask) -> None:
@@ -130,7 +136,7 @@ def test_who_was_near_a_limit_stands_under_his_own_day_alone(ask: Ask) -> None:
     assert near == [[alice], []]
     assert ask(near_limits, SUPERVISOR) == ()
 
-    def evening(look: Look) -> list[int]:
+    def evening(look: ReadSnapshot) -> list[int]:
         before = as_of(look, NOONS[0] - DAY_MS + 1)
         return [each.used_minor for each in usage(before, SUPERVISOR, alice)]
 

@@ -7,13 +7,19 @@ import pytest
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
-from tallystick.services.books.queries import Wanted, entries, history, payer_activity, statement
+from tallystick.services.books.queries import (
+    PaymentQuery,
+    entries,
+    history,
+    payer_activity,
+    statement,
+)
 from tallystick.services.books.queries.account_lookup import usage
 from tallystick.services.books.queries.holds import decided, waiting
-from tallystick.services.books.queries.name_lookup import own_account
+from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.point_in_time import as_of
 from tallystick.services.books.queries.turnover import turnover
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Case
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, filled_books
@@ -50,7 +56,7 @@ async def test_a_past_day_shows_what_waited_then(database: Database) -> None:
     height = stage.began["released"].height
     then_ms = stage.town.blocks[height].header.time_ms
 
-    def waited(look: Look) -> tuple[Case, ...]:
+    def waited(look: ReadSnapshot) -> tuple[Case, ...]:
         return waiting(as_of(look, then_ms), OFFICER).cases
 
     found = await books.ask(waited)
@@ -62,7 +68,7 @@ async def test_every_list_says_the_same_of_money_that_waits(database: Database) 
     """The payer's account loses it at the beginning. At the end it comes back, or nothing more is lost."""
     stage = waiting_town()
     books = await filled_books(database, stage.town)
-    alice, all_of_it = stage.alice.account, Wanted(limit=200)
+    alice, all_of_it = stage.alice.account, PaymentQuery(limit=200)
     own = (await books.ask(history, OFFICER, alice, all_of_it)).lines
     everybody = (await books.ask(entries, OFFICER, all_of_it)).lines
     assert tuple(each for each in everybody if each.account == alice) == own
@@ -133,7 +139,7 @@ async def test_histories_and_streams_tell_each_step_to_whom_it_concerns(database
     stage = waiting_town()
     books = await filled_books(database, stage.town)
     payment_id = stage.began["released"].id
-    wanted = Wanted(newest_first=False, id=payment_id)
+    wanted = PaymentQuery(newest_first=False, id=payment_id)
     told = {
         holder: [
             (line.status, line.moved_minor)
@@ -169,8 +175,8 @@ async def test_turnover_of_any_period_is_what_settled_in_it(database: Database) 
     alice = story.alice.account
     own = [(ms, minor) for ms, who, code, minor in story.booked if (who, code) == (alice, "USD")]
 
-    def check(look: Look) -> int:
-        number, changes = own_account(look, OFFICER, alice), 0
+    def check(look: ReadSnapshot) -> int:
+        number, changes = require_readable_account(look, OFFICER, alice), 0
         for first in range(1, len(blocks), 2):
             last = min(first + first % 7, len(blocks))
             (totals,) = statement(look, OFFICER, alice, first, last, "USD")

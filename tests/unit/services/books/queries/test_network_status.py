@@ -4,8 +4,8 @@ from dataclasses import dataclass, field
 
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import alarms, members
-from tallystick.services.books.sync.alerts import AlarmKind, end_alarm, raise_alarm
-from tallystick.services.books.sync.node_monitor import NodeWatching
+from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
+from tallystick.services.books.sync.node_monitor import NodeMonitor
 from tallystick.services.books.view_models import AsOf, MemberState
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.errors import Unreachable
@@ -35,11 +35,13 @@ async def test_alarms_are_open_until_they_end_and_for_the_supervisor_alone(
 ) -> None:
     books = await filled_books(database, random_town(1, blocks=1))
     for about, now_ms in (("aa", 20), ("bb", 10)):
-        await database.write(raise_alarm, AlarmKind.BALANCE, about, 7, f"{about} differs", now_ms)
+        await database.write(
+            raise_alert, BooksAlertKind.BALANCE, about, 7, f"{about} differs", now_ms
+        )
     supervisor = Viewer("s", everything=True)
     assert [each.about for each in await books.ask(alarms, supervisor)] == ["bb", "aa"]
     assert await books.ask(alarms, BANK) == ()
-    await database.write(end_alarm, AlarmKind.BALANCE, "bb", 30)
+    await database.write(resolve_alert, BooksAlertKind.BALANCE, "bb", 30)
     (left,) = await books.ask(alarms, supervisor)
     assert (left.height, left.sentence) == (7, "aa differs")
 
@@ -73,13 +75,13 @@ async def test_each_member_says_itself_how_it_is(database: Database) -> None:
     assert [each.is_up for each in unasked] == [True, True, True, False]  # as their votes tell
 
     level = {f"node-{each}": 100 - each for each in range(4)}
-    await NodeWatching(database, Told(dict(level)), lambda: 1_000).round()
+    await NodeMonitor(database, Told(dict(level)), lambda: 1_000).round()
     found = await books.ask(members, BANK)
     assert {(each.state, each.is_up) for each in found} == {(MemberState.LEVEL, True)}
     assert [each.behind for each in found] == [0, 1, 2, 3]
 
     told = Told({**level, "node-1": None, "node-3": 90}, halted="a rule of its own was broken")
-    await NodeWatching(database, told, lambda: 6_000).round()
+    await NodeMonitor(database, told, lambda: 6_000).round()
     first, silent, halted, behind = await books.ask(members, BANK)
     assert (first.is_up, first.answered_ms) == (True, 6_000)
     assert (silent.state, silent.height, silent.answered_ms) == (MemberState.SILENT, 99, 1_000)
@@ -87,7 +89,7 @@ async def test_each_member_says_itself_how_it_is(database: Database) -> None:
     assert (halted.state, halted.sentence) == (MemberState.HALTED, "a rule of its own was broken")
     assert (behind.state, behind.behind, behind.is_up) == (MemberState.BEHIND, 10, False)
 
-    await NodeWatching(database, Told({"node-1": 120}), lambda: 9_000).round()
+    await NodeMonitor(database, Told({"node-1": 120}), lambda: 9_000).round()
     found = await books.ask(members, BANK)
     assert [each.state for each in found].count(MemberState.UNKNOWN) == 3  # not in network.json now
     assert (found[1].state, found[1].sentence) == (MemberState.LEVEL, "")

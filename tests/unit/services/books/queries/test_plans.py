@@ -12,8 +12,8 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import queries
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import Wanted
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, START_MS, Everyday, Town, everyday
 from tests.unit.services.books.queries.conftest import Ask
@@ -34,21 +34,21 @@ def town() -> Town:
 
 
 WANTED = {
-    "newest": Wanted(),
-    "oldest": Wanted(newest_first=False),
-    "behind a place": Wanted(after=Place(3, 1), newest_first=False),
-    "before a place": Wanted(before=Place(8, 1)),
-    "asset": Wanted(asset="EUR"),
-    "account": Wanted(other=BOB),
-    "bank": Wanted(other=BIRCH),
-    "amount": Wanted(amount_min=5, amount_max=7_00),
-    "time": Wanted(from_ms=START_MS, to_ms=START_MS + DAY_MS),
-    "settled": Wanted(status=Status.SETTLED),
-    "rejected": Wanted(status=Status.REJECTED),
-    "issues": Wanted(issues=True),
-    "issues of an asset": Wanted(issues=True, asset="EUR"),
-    "reason": Wanted(reason=RejectReason.ROLLING_TOTAL),
-    "id": Wanted(id=b"\x07" * 32),
+    "newest": PaymentQuery(),
+    "oldest": PaymentQuery(newest_first=False),
+    "behind a place": PaymentQuery(after=Place(3, 1), newest_first=False),
+    "before a place": PaymentQuery(before=Place(8, 1)),
+    "asset": PaymentQuery(asset="EUR"),
+    "account": PaymentQuery(other=BOB),
+    "bank": PaymentQuery(other=BIRCH),
+    "amount": PaymentQuery(amount_min=5, amount_max=7_00),
+    "time": PaymentQuery(from_ms=START_MS, to_ms=START_MS + DAY_MS),
+    "settled": PaymentQuery(status=Status.SETTLED),
+    "rejected": PaymentQuery(status=Status.REJECTED),
+    "issues": PaymentQuery(issues=True),
+    "issues of an asset": PaymentQuery(issues=True, asset="EUR"),
+    "reason": PaymentQuery(reason=RejectReason.ROLLING_TOTAL),
+    "id": PaymentQuery(id=b"\x07" * 32),
 }
 """Every way to ask for a page."""
 
@@ -76,17 +76,25 @@ def questions() -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
             yield f"near limits for {who}", queries.near_limits, (viewer,)
             yield f"positions for {who}", queries.positions, (viewer,)
         yield f"flows for {who}", queries.flows, (viewer, START_MS, until_ms)
-        yield f"accounts for {who}", queries.held_accounts, (viewer, queries.WantedAccounts())
-        yield f"decisions for {who}", queries.decisions, (viewer, queries.WantedChanges())
-        yield f"refusals for {who}", queries.refusals, (viewer, START_MS, until_ms)
+        yield (
+            f"accounts for {who}",
+            queries.accounts_with_balances,
+            (viewer, queries.AccountQuery()),
+        )
+        yield (
+            f"decisions for {who}",
+            queries.governance_changes_page,
+            (viewer, queries.ChangeQuery()),
+        )
+        yield f"refusals for {who}", queries.rejection_counts, (viewer, START_MS, until_ms)
         yield f"throughput for {who}", queries.throughput, (viewer, "USD", START_MS, until_ms)
-    richest = queries.WantedAccounts(bank=ALDER, asset="USD")
-    yield "a bank's largest accounts", queries.held_accounts, (BANK, richest)
-    tiers = queries.WantedChanges(account=ALICE)
-    yield "changes of a tier", queries.decisions, (BANK, tiers)
+    richest = queries.AccountQuery(bank=ALDER, asset="USD")
+    yield "a bank's largest accounts", queries.accounts_with_balances, (BANK, richest)
+    tiers = queries.ChangeQuery(account=ALICE)
+    yield "changes of a tier", queries.governance_changes_page, (BANK, tiers)
     yield "supplies", queries.supplies, (SUPERVISOR, START_MS)
     yield "members", queries.members, (SUPERVISOR,)
-    yield "touched", queries.touched, (Place(3, 0),)
+    yield "touched", queries.affected_accounts, (Place(3, 0),)
     yield "height at a time", queries.height_at, (START_MS + DAY_MS,)
 
 
@@ -100,14 +108,16 @@ def test_no_large_table_is_read_from_end_to_end(ask: Ask, name: str) -> None:
 
 
 def test_a_whole_read_would_be_noticed(ask: Ask) -> None:
-    def large_payments(look: Look) -> None:
+    def large_payments(look: ReadSnapshot) -> None:
         rows = look.tables.payments
         look.connection.execute(select(rows).where(rows.c.amount_minor > 5).limit(1))
 
     assert ask(whole_reads, large_payments, ())
 
 
-def whole_reads(look: Look, work: Callable[..., Any], arguments: tuple[Any, ...]) -> list[str]:
+def whole_reads(
+    look: ReadSnapshot, work: Callable[..., Any], arguments: tuple[Any, ...]
+) -> list[str]:
     """What the plans say of the question's statements, where they go through a whole large table."""
     connection, said = look.connection, []
 

@@ -9,7 +9,7 @@ from tallystick.network.proofs.payment_details import id_from_reference, id_from
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import Wanted, entries, history, payment, payments
+from tallystick.services.books.queries import PaymentQuery, entries, history, payment, payments
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER, BIRCH, Holder, Town
@@ -57,9 +57,9 @@ def test_the_text_that_the_payer_gave_finds_the_payment(ask: Ask, typed: str, in
     _, alice, bob = lived()
     for viewer, holder in ((Viewer("a", participant=ALDER), alice), (Viewer("b", participant=BIRCH), bob)):  # fmt: skip
         for page in (
-            ask(payments, viewer, Wanted(id=typed)),
-            ask(history, viewer, holder.account, Wanted(id=typed)),
-            ask(entries, viewer, Wanted(id=typed)),
+            ask(payments, viewer, PaymentQuery(id=typed)),
+            ask(history, viewer, holder.account, PaymentQuery(id=typed)),
+            ask(entries, viewer, PaymentQuery(id=typed)),
         ):
             assert [line.place for line in page.lines] == [Place(4, index)]
 
@@ -71,23 +71,23 @@ def test_an_account_and_an_id_name_the_payment_that_took_it(ask: Ask) -> None:
     assert ask(payment, bank, (bob.account, b"\x66" * 32)).place == Place(5, 2)
     attempt = ask(payment, bank, (alice.account, b"\x55" * 32))
     assert attempt.reason is RejectReason.WRONG_KEYS
-    found = ask(payments, bank, Wanted(id="66" * 32)).lines
+    found = ask(payments, bank, PaymentQuery(id="66" * 32)).lines
     assert [each.place for each in found] == [Place(5, 2), Place(5, 0), Place(4, 4)]
 
 
 def test_what_looks_like_an_id_and_is_none_says_so(ask: Ask) -> None:
     with pytest.raises(Refused) as refused:
-        ask(payments, Viewer("", everything=True), Wanted(id="33" * 31))
+        ask(payments, Viewer("", everything=True), PaymentQuery(id="33" * 31))
     assert refused.value.reason is RejectReason.BAD_FIELD
     assert "62" in refused.value.detail
-    assert not ask(payments, Viewer("", everything=True), Wanted(id="rent for May")).lines
+    assert not ask(payments, Viewer("", everything=True), PaymentQuery(id="rent for May")).lines
 
 
 def test_the_banks_own_reference_is_for_the_payers_side_alone(filled: Filled) -> None:
     _, alice, bob = lived()
 
     def noted(connection: Connection) -> None:
-        payment_references.note(
+        payment_references.store_references(
             connection, filled.books.keys, [((alice.account, b"\x33" * 32), "Rent for May")], 1
         )
 
@@ -97,6 +97,6 @@ def test_the_banks_own_reference_is_for_the_payers_side_alone(filled: Filled) ->
     for viewer in knows + others:
         shown = "Rent for May" if viewer in knows else None
         assert filled.ask(payment, viewer, Place(4, 2)).reference == shown
-        found = filled.ask(payments, viewer, Wanted(id="rent  for MAY")).lines
+        found = filled.ask(payments, viewer, PaymentQuery(id="rent  for MAY")).lines
         assert [each.place for each in found] == ([Place(4, 2)] if viewer in knows else [])
-        assert {each.reference for each in filled.ask(entries, viewer, Wanted()).lines} == {None, shown}  # fmt: skip
+        assert {each.reference for each in filled.ask(entries, viewer, PaymentQuery()).lines} == {None, shown}  # fmt: skip

@@ -11,9 +11,9 @@ from tallystick.services.books.queries import rejection_advice
 from tallystick.services.books.queries.rejection_advice import (
     Advice,
     advice_for,
-    finding_says,
+    describe_finding,
     money,
-    strongest,
+    most_severe_finding,
 )
 from tallystick.services.books.view_models import Asset
 
@@ -54,21 +54,25 @@ def test_what_waits_is_not_called_refused() -> None:
 def test_what_the_rules_found_is_a_sentence_with_its_numbers() -> None:
     total = rolling_total(RollingTotal(1, 10_000_00), 500_00, 9_800_00)
     assert (
-        finding_says(total, USD, 500_00)
+        describe_finding(total, USD, 500_00)
         == "9,800.00 of 10,000.00 USD used in 24 hours; this payment needs 500.00."
     )
     cap = payment_cap(PaymentCap(1, 5_000), 7_000)
     assert (
-        finding_says(cap, YEN, 7_000)
+        describe_finding(cap, YEN, 7_000)
         == "The per-payment limit is 5,000 JPY; this payment is 7,000."
     )
-    assert strongest((total, cap)) is cap
-    missing = finding_says(payment_cap(None, 7_000), YEN, 7_000)
+    assert most_severe_finding((total, cap)) is cap
+    missing = describe_finding(payment_cap(None, 7_000), YEN, 7_000)
     assert missing.startswith("No JPY limit is set")
 
 
 def test_the_rules_numbers_are_those_of_the_contracts() -> None:
-    assert (rejection_advice.CAP, rejection_advice.ROLLING, rejection_advice.MISSING_VERSION) == (
+    assert (
+        rejection_advice.PER_PAYMENT_RULE,
+        rejection_advice.ROLLING_TOTAL_RULE,
+        rejection_advice.MISSING_VERSION,
+    ) == (
         R01,
         R04,
         MISSING_VERSION,

@@ -9,9 +9,9 @@ import pytest
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.projection import block_writer, row_builder
 from tallystick.services.books.queries import curve, running_totals, statement
-from tallystick.services.books.queries.index_scan import Span
-from tallystick.services.books.queries.running_totals import lowest, lows
-from tallystick.services.books.read_snapshot import Look
+from tallystick.services.books.queries.index_scan import PositionSpan
+from tallystick.services.books.queries.running_totals import lowest_balance, sampled_balances
+from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import Town, random_town
 from tests.unit.services.books.queries.conftest import Ask
@@ -30,12 +30,12 @@ def short_stretches() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for module in (block_writer, row_builder):
             patch.setattr(module, "STRETCH", 8)
-        patch.setattr(running_totals, "FEW", 10)
+        patch.setattr(running_totals, "INDIVIDUAL_ENTRIES_MAX", 10)
         yield
 
 
 def test_the_lowest_balance_of_any_span_is_found_by_a_few_rows(ask: Ask) -> None:
-    def compare(look: Look) -> int:
+    def compare(look: ReadSnapshot) -> int:
         draw, entries = Random(2), look.tables.entries.c
         whole = [
             (row.balance_minor, row.position)
@@ -48,9 +48,9 @@ def test_the_lowest_balance_of_any_span_is_found_by_a_few_rows(ask: Ask) -> None
         for _ in range(200):
             low, high = sorted(draw.choice(whole)[1] + draw.randint(-1, 1) for _ in range(2))
             its = [each for each in whole if low <= each[1] <= high]
-            found = lowest(look, 5, 4, Span(low, high))
+            found = lowest_balance(look, 5, 4, PositionSpan(low, high))
             assert (found and found[:2]) == min(its, default=None)
-            drawn = lows(look, 5, 4, Span(low, high))
+            drawn = sampled_balances(look, 5, 4, PositionSpan(low, high))
             assert min((each[:2] for each in drawn), default=None) == min(its, default=None)
             assert [each.position for each in drawn] == sorted(each.position for each in drawn)
             assert {each[:2] for each in drawn} <= set(its)
@@ -70,7 +70,7 @@ def test_a_statement_names_the_lowest_balance_and_when_it_was(ask: Ask) -> None:
         assert isinstance(totals.lowest_at, Place) == fell
 
 
-def _busy(look: Look) -> bytes:
+def _busy(look: ReadSnapshot) -> bytes:
     accounts = look.tables.accounts
     row = look.connection.execute(accounts.select().where(accounts.c.number == 5)).one()
     account: bytes = row.account

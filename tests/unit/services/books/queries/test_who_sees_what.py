@@ -1,4 +1,4 @@
-"""Every question, asked by every kind of viewer: `visibility.SEEN` holds for answers, searches and sums, and refusals tip nobody off."""
+"""Every question, asked by every kind of viewer: `visibility.VISIBLE_DETAILS` holds for answers, searches and sums, and refusals tip nobody off."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -12,7 +12,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries import (
-    Wanted,
+    PaymentQuery,
     accounts_of,
     alarms,
     balances,
@@ -23,12 +23,18 @@ from tallystick.services.books.queries import (
     near_limits,
     payment,
     payments,
-    refusals,
+    rejection_counts,
     statement,
     throughput,
     usage,
 )
-from tallystick.services.books.visibility import RULED, SEEN, Shown, Side, Viewer
+from tallystick.services.books.visibility import (
+    RULED,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+    ViewerSide,
+)
 from tests.books.keys import new_vault
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, START_MS, Everyday, Holder, Town, everyday
 from tests.unit.services.books.queries.conftest import Ask, Filled
@@ -65,13 +71,19 @@ KINDS = tuple(viewers())
 
 
 def test_the_table_says_what_the_issue_and_the_law_ask_for() -> None:
-    unsettled = {side for side, shown in SEEN.items() if Shown.UNSETTLED in shown}
-    why = {side for side, shown in SEEN.items() if shown & {Shown.RULED, Shown.FINDINGS}}
-    assert unsettled == {Side.SUPERVISOR, Side.PAYER_BANK, Side.PAYER}
-    assert why == {Side.SUPERVISOR, Side.PAYER_BANK}
-    receipts = {side for side, shown in SEEN.items() if Shown.RECEIPT in shown}
-    assert receipts == {Side.SUPERVISOR, Side.PAYER_BANK, Side.PAYEE_BANK}
-    assert not SEEN[Side.NOBODY]
+    unsettled = {
+        side for side, shown in VISIBLE_DETAILS.items() if PaymentDetail.UNSETTLED in shown
+    }
+    why = {
+        side
+        for side, shown in VISIBLE_DETAILS.items()
+        if shown & {PaymentDetail.RULED, PaymentDetail.FINDINGS}
+    }
+    assert unsettled == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYER}
+    assert why == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK}
+    receipts = {side for side, shown in VISIBLE_DETAILS.items() if PaymentDetail.RECEIPT in shown}
+    assert receipts == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYEE_BANK}
+    assert not VISIBLE_DETAILS[ViewerSide.NOBODY]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -80,7 +92,7 @@ def test_questions_about_an_account_are_for_those_whose_it_is(ask: Ask, kind: st
     end_ms = town().now_ms + 1
     questions: list[tuple[Callable[..., Any], tuple[Any, ...]]] = [
         (balances, ()),
-        (history, (Wanted(),)),
+        (history, (PaymentQuery(),)),
         (statement, (1, 5)),
         (curve, ("USD", START_MS, end_ms)),
         (usage, ()),
@@ -104,7 +116,7 @@ def test_questions_about_an_account_are_for_those_whose_it_is(ask: Ask, kind: st
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str) -> None:
     viewer = viewers()[kind]
-    listed = {each.place: each for each in ask(payments, viewer, Wanted(limit=200)).lines}
+    listed = {each.place: each for each in ask(payments, viewer, PaymentQuery(limit=200)).lines}
     seen = set()
     for block in town().blocks:
         for leaf in block.outcomes:
@@ -118,9 +130,11 @@ def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str
                 payee and payee.account,
                 payee and payee.participant,
             )
-            shown = SEEN[side]
+            shown = VISIBLE_DETAILS[side]
             if (
-                Shown.SETTLED if outcome.status == Status.SETTLED else Shown.UNSETTLED
+                PaymentDetail.SETTLED
+                if outcome.status == Status.SETTLED
+                else PaymentDetail.UNSETTLED
             ) not in shown:
                 with pytest.raises(Refused) as refused:
                     ask(payment, viewer, place)
@@ -130,9 +144,9 @@ def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str
             seen.add(place)
             reason = BY_NUMBER.get(outcome.reason)
             assert found.reason == (
-                None if reason in RULED and Shown.RULED not in shown else reason
+                None if reason in RULED and PaymentDetail.RULED not in shown else reason
             )
-            assert found.findings == (whole.findings if Shown.FINDINGS in shown else ())
+            assert found.findings == (whole.findings if PaymentDetail.FINDINGS in shown else ())
             assert listed.get(place, found) == found
     # An account's own token lists what moved money or was to; that its bank opened it stands with the bank.
     assert {place for place in listed if listed[place].asset} == {
@@ -144,10 +158,10 @@ def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str
 def test_a_search_by_reason_finds_no_more_than_the_answers_say(ask: Ask, kind: str) -> None:
     viewer = viewers()[kind]
     for question in (payments, entries):
-        everything = ask(question, viewer, Wanted(limit=200)).lines
+        everything = ask(question, viewer, PaymentQuery(limit=200)).lines
         for reason in RejectReason:
             if reason.on_ledger:
-                found = ask(question, viewer, Wanted(limit=200, reason=reason))
+                found = ask(question, viewer, PaymentQuery(limit=200, reason=reason))
                 assert found.lines == tuple(each for each in everything if each.reason is reason)
                 assert found.searched_to is None
 
@@ -177,7 +191,7 @@ def test_sums_over_banks_are_for_supervisors_and_for_each_bank_its_own(ask: Ask,
     named = {flow.participant for flow in ask(flows, viewer, *period)}
     assert named >= {ALDER, BIRCH} if kind == "supervisor" else named <= {bank}
     assert bool(ask(throughput, viewer, "USD", *period)) == (kind in {"supervisor", "payer's bank", "payee's bank"})  # fmt: skip
-    why = {each.reason for each in ask(refusals, viewer, *period)}
+    why = {each.reason for each in ask(rejection_counts, viewer, *period)}
     assert (RejectReason.ROLLING_TOTAL in why) == (kind in {"supervisor", "payer's bank"})
     assert ask(alarms, viewer) == ()
     owners = {each.account for each in ask(accounts_of, viewer)}
@@ -214,7 +228,7 @@ def _of(holder: Holder) -> tuple[Viewer, Viewer]:
 
 
 def _hears(ask: Ask, viewer: Viewer, bob: Holder) -> list[Any]:
-    period, wanted = (START_MS, START_MS + 86_400_000), Wanted()
+    period, wanted = (START_MS, START_MS + 86_400_000), PaymentQuery()
     return [
         ask(history, viewer, bob.account, wanted),
         ask(balances, viewer, bob.account),
@@ -223,6 +237,6 @@ def _hears(ask: Ask, viewer: Viewer, bob: Holder) -> list[Any]:
         ask(payments, viewer, replace(wanted, other=int(ALDER))),
         ask(entries, viewer, wanted),
         ask(flows, viewer, *period),
-        ask(refusals, viewer, *period),
+        ask(rejection_counts, viewer, *period),
         ask(throughput, viewer, "USD", *period),
     ]

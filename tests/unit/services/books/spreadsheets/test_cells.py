@@ -6,15 +6,15 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from tallystick.services.books.spreadsheets import xlsx_writer
-from tallystick.services.books.spreadsheets.cells import Amount, Column, Moment
-from tallystick.services.books.spreadsheets.csv_writer import PLAIN, Style, csv_text, style_for
+from tallystick.services.books.spreadsheets.cells import Amount, Column, TimestampCell
+from tallystick.services.books.spreadsheets.csv_writer import PLAIN, CsvStyle, csv_text, style_for
 from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
-from tallystick.wallet.tabular.spreadsheet_writer import guarded
+from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 from tests.books.workbooks import sheets_in
 
 ZURICH = ZoneInfo("Europe/Zurich")
 NOON_MS = 1_767_697_200_000
-ROW = (Moment(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7, 0), 48_210, None)
+ROW = (TimestampCell(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7, 0), 48_210, None)
 
 
 @pytest.mark.control("PCI 6.2.4", "exported text cannot become a spreadsheet formula")
@@ -24,7 +24,7 @@ ROW = (Moment(NOON_MS), "Müller; Söhne", Amount(-1_250_75, 2), Amount(7, 0), 4
 )  # fmt: skip
 def test_no_part_of_a_text_begins_as_a_formula(text: str) -> None:
     for separator in ";,|\t":
-        for cell in guarded(text).split(separator):
+        for cell in escape_formulas(text).split(separator):
             assert not cell.lstrip(' "').startswith(("=", "+", "-", "@", "\t", "＝")), cell
 
 
@@ -32,23 +32,23 @@ def test_no_part_of_a_text_begins_as_a_formula(text: str) -> None:
     "text", ["Müller & Söhne", "Invoice 12-5", "a = b", "x@example.com", "請求書 77"]
 )
 def test_ordinary_text_stays_as_it_is(text: str) -> None:
-    assert guarded(text) == text
+    assert escape_formulas(text) == text
 
 
 @pytest.mark.parametrize(
     ("languages", "decimal", "style"),
     [
-        ("", "", Style(",", ".", for_people=True)),
-        ("en-GB,de;q=0.5", "", Style(",", ".", for_people=True)),
-        ("de-DE,de;q=0.9,en;q=0.8", "", Style(";", ",", for_people=True)),
-        ("de-CH", "", Style(";", ".", for_people=True)),
-        ("es-MX", "", Style(",", ".", for_people=True)),
-        ("en", "comma", Style(";", ",", for_people=True)),
-        ("de", "point", Style(",", ".", for_people=True)),
+        ("", "", CsvStyle(",", ".", for_people=True)),
+        ("en-GB,de;q=0.5", "", CsvStyle(",", ".", for_people=True)),
+        ("de-DE,de;q=0.9,en;q=0.8", "", CsvStyle(";", ",", for_people=True)),
+        ("de-CH", "", CsvStyle(";", ".", for_people=True)),
+        ("es-MX", "", CsvStyle(",", ".", for_people=True)),
+        ("en", "comma", CsvStyle(";", ",", for_people=True)),
+        ("de", "point", CsvStyle(",", ".", for_people=True)),
     ],
 )
 def test_the_file_is_written_as_the_readers_country_writes(
-    languages: str, decimal: str, style: Style
+    languages: str, decimal: str, style: CsvStyle
 ) -> None:
     assert style_for(languages, decimal) == style
 

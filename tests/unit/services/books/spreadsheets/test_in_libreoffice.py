@@ -38,7 +38,7 @@ def treasurer(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         place = "{}-{}".format(*day.places["CAP_PER_PAYMENT"])
         paid = stage.get(f"/v1/payments/{place}", stage.bank(day.alice)).document
         named = [((day.alice.account, bytes.fromhex(paid["id"])), REFERENCE)]
-        stage.run(stage.database.keep(payment_references.note, stage.vault, named, 1))
+        stage.run(stage.database.keep(payment_references.store_references, stage.vault, named, 1))
         yield visitor
 
 

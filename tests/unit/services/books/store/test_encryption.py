@@ -42,7 +42,7 @@ def old_books(connection):
     for at, said in ((None, "rief an: Erika"), (bytes(32), "asked twice")):
         write("notes", owner=2, account=BOB, id=at, text=said, author="token:clerk", written_ms=8)
     common = {"account": None, "state": "active", "position": 9, "made_ms": 1, "held_ms": 0}
-    viewer = subscriptions.written_viewer(BANK)
+    viewer = subscriptions.serialize_viewer(BANK)
     write(
         "webhooks",
         url="https://a/",
@@ -55,7 +55,7 @@ def old_books(connection):
         "webhooks",
         url="https://b/",
         secret="whsec_2",
-        viewer=subscriptions.written_viewer(APP),
+        viewer=subscriptions.serialize_viewer(APP),
         **common,
     )
 
@@ -72,11 +72,13 @@ async def test_what_earlier_releases_kept_is_there_and_found_as_before(database,
     found = await database.read(payment_references.of, vault, names)
     assert list(found.values()) == [f"Miete {number}" for number in range(MANY)]
     assert await database.read(payment_references.named, vault, "MIETE 4711") == [names[4711]]
-    [note] = await database.read(notes.beside, vault, BANK, BOB, None)
+    [note] = await database.read(notes.notes_for, vault, BANK, BOB, None)
     assert note == notes.Note("rief an: Erika", "token:clerk", 8)
     [hook] = await database.read(subscriptions.of, vault, BANK)
     assert (hook.url, hook.secrets, hook.position) == ("https://a/", ("whsec_1", "whsec_0"), 9)
-    assert [each.viewer for each in await database.write(subscriptions.take, vault, 1, 2)] == [
+    assert [
+        each.viewer for each in await database.write(subscriptions.lease_webhooks, vault, 1, 2)
+    ] == [
         BANK,
         APP,
     ]

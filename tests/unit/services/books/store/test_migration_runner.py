@@ -12,14 +12,14 @@ import tallystick.services
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store import notes
 from tallystick.services.books.store.migration_runner import VERSIONS, migrate
-from tallystick.services.books.store.tables import KEPT, NOTES
+from tallystick.services.books.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
 
 KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
-"""Tables of every room that adds some: they belong to `KEPT` once their module is imported."""
+"""Tables of every room that adds some: they belong to `STORE_METADATA` once their module is imported."""
 
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}
 
@@ -33,10 +33,10 @@ async def test_the_migrations_make_the_tables_that_the_code_describes(database):
 
     def differences(connection):
         context = MigrationContext.configure(connection, opts={"version_table": VERSIONS})
-        return compare_metadata(context, KEPT)
+        return compare_metadata(context, STORE_METADATA)
 
     await database.write(migrate)
-    assert all(table.metadata is KEPT for table in KINDS)
+    assert all(table.metadata is STORE_METADATA for table in KINDS)
     assert await database.read(differences) == []
 
 
@@ -72,4 +72,4 @@ async def test_a_bank_with_a_large_number_has_notes_of_its_own(database, vault):
     await database.write(migrate)
     bank = Viewer("token:bank", participant=2**32 - 1)
     written = await database.keep(notes.write, vault, bank, bytes(20), None, "called him", 1)
-    assert await database.read(notes.beside, vault, bank, bytes(20), None) == [written]
+    assert await database.read(notes.notes_for, vault, bank, bytes(20), None) == [written]

@@ -22,7 +22,7 @@ async def database(tmp_path):
 
 async def test_a_reference_is_found_however_it_is_typed(database, vault):
     await database.write(
-        payment_references.note, vault, [((ACCOUNT, ID), "Invoice 77 / Müller")], 1
+        payment_references.store_references, vault, [((ACCOUNT, ID), "Invoice 77 / Müller")], 1
     )
     for typed in ("invoice 77 / müller", "  INVOICE  77 / MU\u0308LLER ", "Invoice 77 / Müller"):
         assert await database.read(payment_references.named, vault, typed) == [(ACCOUNT, ID)], typed
@@ -43,7 +43,7 @@ WRITTEN = {
 async def test_every_script_is_kept_as_it_is_written_and_found_as_it_is_typed(
     database, vault, text
 ):
-    await database.write(payment_references.note, vault, [((ACCOUNT, ID), text)], 1)
+    await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), text)], 1)
     assert await database.read(payment_references.of, vault, [(ACCOUNT, ID)]) == {
         (ACCOUNT, ID): text
     }
@@ -52,7 +52,7 @@ async def test_every_script_is_kept_as_it_is_written_and_found_as_it_is_typed(
 
 async def test_a_reference_does_not_turn_the_text_beside_it(database, vault):
     await database.write(
-        payment_references.note, vault, [((ACCOUNT, ID), "\u202eInvoice 77\u202c")], 1
+        payment_references.store_references, vault, [((ACCOUNT, ID), "\u202eInvoice 77\u202c")], 1
     )
     assert await database.read(payment_references.of, vault, [(ACCOUNT, ID)]) == {
         (ACCOUNT, ID): "Invoice 77"
@@ -61,9 +61,12 @@ async def test_a_reference_does_not_turn_the_text_beside_it(database, vault):
 
 async def test_a_later_one_takes_the_place_of_the_first(database, vault):
     await database.write(
-        payment_references.note, vault, [((ACCOUNT, ID), "first"), ((OTHER, ID), "theirs")], 1
+        payment_references.store_references,
+        vault,
+        [((ACCOUNT, ID), "first"), ((OTHER, ID), "theirs")],
+        1,
     )
-    await database.write(payment_references.note, vault, [((ACCOUNT, ID), "second")], 2)
+    await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), "second")], 2)
     found = await database.read(
         payment_references.of, vault, [(ACCOUNT, ID), (OTHER, ID), (OTHER, bytes(32))]
     )
@@ -78,7 +81,7 @@ async def test_several_who_name_one_payment_at_once_all_succeed(server, vault):
     for _ in range(5):
         await asyncio.gather(
             *(
-                database.keep(payment_references.note, vault, each, 1)
+                database.keep(payment_references.store_references, vault, each, 1)
                 for each in (named, named[::-1], named)
             )
         )
@@ -89,8 +92,10 @@ async def test_several_who_name_one_payment_at_once_all_succeed(server, vault):
 @pytest.mark.parametrize("text", ["", "  ", "\u200f", "x" * 141, "two\nlines", "a\0b"])
 async def test_what_is_no_reference_is_refused(database, vault, text):
     with pytest.raises(Refused, match="1 to 140"):
-        await database.write(payment_references.note, vault, [((ACCOUNT, ID), text)], 1)
-    await database.write(payment_references.note, vault, [((ACCOUNT, ID), "x" * 140)], 1)
+        await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), text)], 1)
+    await database.write(
+        payment_references.store_references, vault, [((ACCOUNT, ID), "x" * 140)], 1
+    )
 
 
 async def test_as_many_as_fit_into_one_call_are_kept(database, vault):
@@ -98,7 +103,7 @@ async def test_as_many_as_fit_into_one_call_are_kept(database, vault):
         ((ACCOUNT, number.to_bytes(32, "big")), f"no. {number}")
         for number in range(payment_references.TOGETHER_MAX)
     ]
-    await database.write(payment_references.note, vault, many, 1)
-    await database.write(payment_references.note, vault, many, 2)
+    await database.write(payment_references.store_references, vault, many, 1)
+    await database.write(payment_references.store_references, vault, many, 2)
     found = await database.read(payment_references.of, vault, [name for name, _ in many])
     assert found == dict(many)

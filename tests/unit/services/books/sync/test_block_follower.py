@@ -14,11 +14,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.database import Database
-from tallystick.services.books.projection.table_generations import begin_books
-from tallystick.services.books.sync.alerts import AlarmKind, alarms_about
-from tallystick.services.books.sync.block_follower import Follower
+from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
+from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_client import NoAnswer
-from tallystick.services.books.sync.node_selection import Source
+from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import progress
 from tallystick.services.books.tables import GENERATIONS, RECORDS, tables_of
 from tests.books.ledgers import ALDER, Town, random_town, town_genesis
@@ -86,8 +86,8 @@ class Pruned(Honest):
 
 @asynccontextmanager
 async def following(database: Database, town: Town, nodes: Sequence[Honest]) -> AsyncIterator[None]:
-    await database.write(begin_books, town.genesis)
-    follower = Follower(town.genesis, Source(nodes), database)
+    await database.write(initialize_books, town.genesis)
+    follower = BlockFollower(town.genesis, NodeSelector(nodes), database)
     task = asyncio.create_task(follower.run())
     try:
         yield
@@ -107,9 +107,9 @@ async def reach(database: Database, wanted: int) -> None:
             await asyncio.sleep(0.01)
 
 
-async def alarm(database: Database, kind: AlarmKind) -> str:
+async def alarm(database: Database, kind: BooksAlertKind) -> str:
     async with asyncio.timeout(SOON_S):
-        while not (found := await database.read(alarms_about, kind)):
+        while not (found := await database.read(open_alerts_of_kind, kind)):
             await asyncio.sleep(0.01)
     return next(iter(found.values()))
 
@@ -171,12 +171,12 @@ async def test_history_that_nobody_has_is_an_alarm_until_somebody_has_it(
     town = random_town(2, blocks=4, payments=3, customers=2)
     node = Pruned(town, "bank-a")
     async with following(database, town, [node]):
-        sentence = await alarm(database, AlarmKind.HISTORY_GONE)
+        sentence = await alarm(database, BooksAlertKind.HISTORY_GONE)
         assert "no node still has block 1" in sentence
         assert "bank-a from block 5" in sentence
         node.whole = True
         await reach(database, town.ledger.height)
-        assert await database.read(alarms_about, AlarmKind.HISTORY_GONE) == {}
+        assert await database.read(open_alerts_of_kind, BooksAlertKind.HISTORY_GONE) == {}
     await check_whole(database, town)
 
 
@@ -191,7 +191,7 @@ async def test_two_certified_blocks_at_one_height_stop_the_books_and_both_are_ke
         theirs.seal()
     for _ in range(2):  # also after a restart
         async with following(database, ours, [Honest(theirs, "bank-b")]):
-            sentence = await alarm(database, AlarmKind.TWO_BLOCKS)
+            sentence = await alarm(database, BooksAlertKind.TWO_BLOCKS)
             assert "two blocks at height 1" in sentence
             assert "bank-b" in sentence
     assert await database.read(height) == 1

@@ -8,7 +8,11 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.sync.block_verifier import AnotherHistory, AnotherNetwork, Checker
+from tallystick.services.books.sync.block_verifier import (
+    BlockRangeVerifier,
+    DivergentHistory,
+    WrongNetwork,
+)
 from tests.books.ledgers import ALDER, Town, random_town, town_genesis
 from tests.books.runs import given, runs_of
 
@@ -18,8 +22,8 @@ def town() -> Town:
     return random_town(3, blocks=5, payments=4, customers=3)
 
 
-def checker(town: Town) -> Checker:
-    return Checker(town.genesis, 0, town.blocks[0].header.parent_link)
+def checker(town: Town) -> BlockRangeVerifier:
+    return BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
 
 
 def changed(data: bytes, **changes: object) -> bytes:
@@ -87,7 +91,7 @@ def test_a_gap_is_refused() -> None:
 def test_blocks_of_another_network_are_named_as_such() -> None:
     other = Town(replace(town_genesis(), name="another town"))
     other.seal()
-    with pytest.raises(AnotherNetwork, match="another network"):
+    with pytest.raises(WrongNetwork, match="another network"):
         checker(town()).take(next(runs_of(other)))
 
 
@@ -98,7 +102,7 @@ def test_two_certified_blocks_at_one_height_are_told_from_a_lie() -> None:
     theirs.seal()
     follower = checker(ours)
     follower.take(next(runs_of(ours)))
-    with pytest.raises(AnotherHistory):
+    with pytest.raises(DivergentHistory):
         follower.take(bytes(given(theirs, 2).run))
     proof = bytes(given(theirs, 1).run)
     assert follower.contradicts(proof)

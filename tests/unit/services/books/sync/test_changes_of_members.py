@@ -10,13 +10,17 @@ from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.replica import Replica
-from tallystick.services.books.block_store.block_ranges import blocks_from, keep_runs, steps_to
-from tallystick.services.books.block_store.receipts import Receipts
-from tallystick.services.books.certified_block import CheckedRun
+from tallystick.services.books.block_store.block_ranges import (
+    blocks_from,
+    epoch_steps_to,
+    store_ranges,
+)
+from tallystick.services.books.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.certified_block import VerifiedRange
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
-from tallystick.services.books.projection.table_generations import begin_books
-from tallystick.services.books.sync.block_verifier import Checker
+from tallystick.services.books.projection.table_generations import initialize_books
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tests.books.runs import runs_of
 from tests.unit.node.core.test_epoch_change import Epochs, settled
 
@@ -33,10 +37,10 @@ def changed() -> Replica:
     return core
 
 
-def checker() -> Checker:
+def checker() -> BlockRangeVerifier:
     first = changed().ledger.block(1)
     assert first is not None
-    return Checker(changed().ledger.genesis, 0, first.header.parent_link)
+    return BlockRangeVerifier(changed().ledger.genesis, 0, first.header.parent_link)
 
 
 def test_runs_end_with_their_epoch_and_name_the_next_members() -> None:
@@ -61,13 +65,13 @@ def test_other_members_than_the_certified_ones_are_refused() -> None:
 
 async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -> None:
     ledger, follower = changed().ledger, checker()
-    await database.write(begin_books, ledger.genesis)
-    runs: list[CheckedRun] = [follower.take(data) for data in runs_of(changed())]
-    await database.write(keep_runs, runs)
+    await database.write(initialize_books, ledger.genesis)
+    runs: list[VerifiedRange] = [follower.take(data) for data in runs_of(changed())]
+    await database.write(store_ranges, runs)
 
     def check(connection: Connection) -> set[int]:
         receipts, verifier, epochs, height = (
-            Receipts(connection),
+            ReceiptBuilder(connection),
             Verifier(ledger.genesis),
             set(),
             1,
@@ -82,5 +86,7 @@ async def test_receipts_of_every_epoch_verify_from_genesis(database: Database) -
         return epochs
 
     assert await database.read(check) == {0, 1, 2}
-    again = Checker(ledger.genesis, ledger.height, ledger.link, await database.read(steps_to, 9))
+    again = BlockRangeVerifier(
+        ledger.genesis, ledger.height, ledger.link, await database.read(epoch_steps_to, 9)
+    )
     assert again.epoch == 2

@@ -7,7 +7,7 @@ from msgspec import Raw
 
 from tallystick.network.proofs.block_range import GivenRun
 from tallystick.network.wire.ids import Height
-from tallystick.services.books.sync.node_selection import Source
+from tallystick.services.books.sync.node_selection import NodeSelector
 
 
 @dataclass
@@ -33,7 +33,7 @@ class FakeNode:
 
 async def test_frozen_nodes_are_overtaken_and_then_avoided() -> None:
     a, b, c = FakeNode("a"), FakeNode("b"), FakeNode("c")
-    source = Source([a, b, c], hedge_s=0)
+    source = NodeSelector([a, b, c], hedge_s=0)
     assert (await source.ask(1, 0)).by.name == "a"
     a.thawed.clear()
     b.thawed.clear()
@@ -45,7 +45,7 @@ async def test_frozen_nodes_are_overtaken_and_then_avoided() -> None:
 
 async def test_a_backlog_is_downloaded_from_one_node_at_a_time() -> None:
     a, b = FakeNode("a", height=1_000), FakeNode("b", height=1_000)
-    source = Source([a, b], hedge_s=0)
+    source = NodeSelector([a, b], hedge_s=0)
     await source.ask(1, 0)
     a.thawed.clear()
     asking = asyncio.create_task(source.ask(100, 0))

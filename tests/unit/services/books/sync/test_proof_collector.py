@@ -7,10 +7,10 @@ from sqlalchemy import Connection, select
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.account_proofs import ACCOUNT_PROOFS, PROOF_EVERY_MS, want_proofs
+from tallystick.services.books.account_proofs import ACCOUNT_PROOFS, PROOF_EVERY_MS, enable_proofs
 from tallystick.services.books.database import Database
 from tallystick.services.books.sync.node_client import NoAnswer
-from tallystick.services.books.sync.proof_collector import ProofKeeping
+from tallystick.services.books.sync.proof_collector import ProofCollector
 from tests.books.ledgers import everyday, filled_books
 
 
@@ -37,9 +37,9 @@ async def test_what_is_due_is_kept_and_the_rest_is_asked_for_again(database: Dat
     await filled_books(database, day.town)
     alice, bob = day.alice.account, day.bob.account
     nodes, now_ms = Nodes(LedgerReader(day.town.ledger), {alice}), day.town.now_ms
-    keeping = ProofKeeping(database, nodes, lambda: now_ms)
+    keeping = ProofCollector(database, nodes, lambda: now_ms)
     for account in (alice, bob):
-        await database.write(want_proofs, account, now_ms)
+        await database.write(enable_proofs, account, now_ms)
     await keeping.keep_due()
     assert await database.read(kept) == [bob]
     nodes.silent.clear()

@@ -3,7 +3,7 @@
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.web.amount_input import amount_typed, amounts_meant
+from tallystick.services.books.web.amount_input import normalize_typed_amount, possible_amounts
 
 
 @pytest.mark.parametrize(
@@ -11,7 +11,7 @@ from tallystick.services.books.web.amount_input import amount_typed, amounts_mea
     ["1250.75", "1,250.75", "1.250,75", "1 250,75", "1'250.75", "1’250.75", "1\u00a0250,75 €", "EUR 1.250,75", "1250,75 eur", "1250.750", "01250.75"],
 )  # fmt: skip
 def test_an_amount_is_the_same_however_it_is_written(text: str) -> None:
-    assert amount_typed(text, "EUR", 2) == "1250.75"
+    assert normalize_typed_amount(text, "EUR", 2) == "1250.75"
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_an_amount_is_the_same_however_it_is_written(text: str) -> None:
 def test_a_search_knows_each_amount_that_a_text_may_mean(
     text: str, asset: str, decimals: int, minor: tuple[int, ...]
 ) -> None:
-    assert amounts_meant(text, asset, decimals) == minor
+    assert possible_amounts(text, asset, decimals) == minor
 
 
 @pytest.mark.parametrize(
@@ -52,4 +52,4 @@ def test_a_search_knows_each_amount_that_a_text_may_mean(
 )
 def test_what_is_to_be_paid_is_one_amount_or_a_sentence(text: str, sentence: str) -> None:
     with pytest.raises(Refused, match=sentence):
-        amount_typed(text, "EUR", 2)
+        normalize_typed_amount(text, "EUR", 2)

@@ -46,7 +46,9 @@ def office():
 def stage(office, tmp_path_factory):
     with PagesStage(tmp_path_factory.mktemp("books"), office.town) as running:
         named = [((office.alice.account, id_of(text)), text) for text, _ in PAID]
-        running.run(running.database.keep(payment_references.note, running.vault, named, 1))
+        running.run(
+            running.database.keep(payment_references.store_references, running.vault, named, 1)
+        )
         yield running
 
 

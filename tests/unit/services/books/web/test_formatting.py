@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.services.books.web.formatting import (
     Zone,
-    lasted,
+    format_elapsed,
     moved,
     percent,
     period_name,
@@ -39,7 +39,7 @@ def test_an_age_is_told_in_the_two_units_that_count() -> None:
         7_500_000: "2 h 5 min",
         3 * 86_400_000: "3 days",
     }
-    assert {ms: lasted(ms) for ms in told} == told
+    assert {ms: format_elapsed(ms) for ms in told} == told
 
 
 def test_times_stand_in_the_networks_own_zone_whose_name_changes_with_the_season() -> None:

@@ -16,7 +16,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.books.store.fraud_dispositions import verdicts
-from tallystick.services.books.store.fraud_tables import NOTICES, Drifted, Reason
+from tallystick.services.books.store.fraud_tables import NOTICES, DriftedFeature, Reason
 from tallystick.services.books.web import fraud_alerts
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import OutcomeUnknown
@@ -193,7 +193,11 @@ def test_where_no_service_ever_ran_the_page_says_nothing_of_one(stage, officer):
         ({}, "Scored by the approved model 553590e1acd1", False),
         ({"is_approved": False, "shadow": "9c" * 32}, "No trained model is approved", False),
         ({"is_score_drift": True, "odd_per_mille": 87}, "1,000 payments, 87 score 50 %", True),
-        ({"drifted": (Drifted("a", "the amounts", 40),)}, "Largest changes: the amounts.", True),
+        (
+            {"drifted": (DriftedFeature("a", "the amounts", 40),)},
+            "Largest changes: the amounts.",
+            True,
+        ),
         ({"ago_ms": 61_000}, "has not reported since", True),
         ({"height": 3}, "is far behind", True),
     ],

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.node_status import NodeState, note_states
+from tallystick.services.books.node_status import NodeState, store_node_states
 from tests.books.ledgers import ALDER, BIRCH, Everyday, Town, everyday
 from tests.books.visitor import PagesStage, Seen, Visitor
 
@@ -267,7 +267,7 @@ def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
         return NodeState(f"node-{node}", node, **{"answers": True} | known | said)
 
     assert "No open alerts" in supervisor.open("/").text
-    stage.run(stage.database.write(note_states, [state(node) for node in range(4)]))
+    stage.run(stage.database.write(store_node_states, [state(node) for node in range(4)]))
     assert "4 of 4 validators are online; no open alerts" in supervisor.open("/").text
     states = [
         state(0),
@@ -275,7 +275,7 @@ def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
         state(2, answers=False, sentence="The connection was refused."),
         state(3, sentence="It halted: its disk is full."),
     ]
-    stage.run(stage.database.write(note_states, states))
+    stage.run(stage.database.write(store_node_states, states))
     text = supervisor.open("/").text
     assert "1 of 4 validators is online" in text
     members = text[text.index("Validator Status") :]

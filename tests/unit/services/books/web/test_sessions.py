@@ -99,9 +99,9 @@ def test_a_token_that_no_browser_would_keep_is_left_out_and_the_session_says_so(
 
 
 def test_a_forms_mark_fits_one_browser_alone() -> None:
-    mark = HERE.form_mark("this browser")
+    mark = HERE.csrf_token("this browser")
     assert HERE.is_ours("this browser", mark)
     assert not HERE.is_ours("another one", mark)
-    assert not HERE.is_ours("", HERE.form_mark(""))
+    assert not HERE.is_ours("", HERE.csrf_token(""))
     assert not ELSEWHERE.is_ours("this browser", mark)
     assert not HERE.is_ours("this browser", "é")

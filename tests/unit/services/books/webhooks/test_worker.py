@@ -15,7 +15,11 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.books.webhooks.delivery import RETRY_AFTER_S_MAX, Sending, retry_after_s
+from tallystick.services.books.webhooks.delivery import (
+    RETRY_AFTER_S_MAX,
+    WebhookSender,
+    retry_after_s,
+)
 from tallystick.services.books.webhooks.signatures import headers
 from tallystick.services.books.webhooks.worker import Event, Worker
 
@@ -99,7 +103,7 @@ def worker_of(database, vault, receiver, ledger, clock=lambda: 1_000):
     async def resolve(host, port):
         return ["127.0.0.1"]
 
-    sending = Sending(("hooks.example", "127.0.0.1"), resolve, receiver.trust)
+    sending = WebhookSender(("hooks.example", "127.0.0.1"), resolve, receiver.trust)
     return Worker(database, vault, ledger, sending, clock, rest_s=0.01)
 
 
@@ -156,8 +160,10 @@ async def test_a_receiver_that_was_down_for_a_day_hears_everything_within_half_a
     lost = [
         subscriptions.Delivery(Place(n, 0).position, 1, 48, None, "") for n in range(1, many + 1)
     ]
-    await database.write(subscriptions.told, webhook.number, lost[-1].position, [], lost, back_ms)
-    assert not await database.read(subscriptions.has_room, webhook.number)
+    await database.write(
+        subscriptions.record_results, webhook.number, lost[-1].position, [], lost, back_ms
+    )
+    assert not await database.read(subscriptions.has_queue_capacity, webhook.number)
     worker = worker_of(database, vault, receiver, Ledger(many + 5), lambda: back_ms + 1_800_000)
     await worker.start()
     await receiver.until(lambda: len({name for name, _ in receiver.told}) == many + 5)
@@ -167,9 +173,11 @@ async def test_a_receiver_that_was_down_for_a_day_hears_everything_within_half_a
 async def test_somebody_asks_for_what_was_given_up(database, vault, receiver):
     webhook = await added(database, vault, receiver)
     lost = subscriptions.Delivery(
-        Place(9, 0).position, 1, len(subscriptions.PAUSES_S), None, "it was down"
+        Place(9, 0).position, 1, len(subscriptions.RETRY_DELAYS_S), None, "it was down"
     )
-    await database.write(subscriptions.told, webhook.number, Place(9, 0).position, [], [lost], 1)
+    await database.write(
+        subscriptions.record_results, webhook.number, Place(9, 0).position, [], [lost], 1
+    )
     (shown,) = await database.read(subscriptions.of, vault, BANK)
     assert (shown.waiting, shown.given_up) == (0, 1)
     assert await database.write(subscriptions.send_again, vault, BANK, webhook.number, 500) == 1
@@ -209,20 +217,21 @@ async def test_events_wait_while_the_books_cannot_answer_and_the_server_lives_on
 async def test_of_two_servers_one_tells(database, vault, receiver):
     webhook = await added(database, vault, receiver)
     assert [
-        each.number for each in await database.write(subscriptions.take, vault, 1_000, 61_000)
+        each.number
+        for each in await database.write(subscriptions.lease_webhooks, vault, 1_000, 61_000)
     ] == [webhook.number]
-    assert await database.write(subscriptions.take, vault, 30_000, 90_000) == []
-    assert await database.write(subscriptions.take, vault, 61_001, 121_001) != []
+    assert await database.write(subscriptions.lease_webhooks, vault, 30_000, 90_000) == []
+    assert await database.write(subscriptions.lease_webhooks, vault, 61_001, 121_001) != []
 
 
 async def test_nobody_sees_or_ends_a_strangers(database, vault, receiver):
     webhook = await added(database, vault, receiver)
     stranger = Viewer("token:bank-b", participant=3)
     assert await database.read(subscriptions.of, vault, stranger) == []
-    for work in (subscriptions.remove, subscriptions.change_secret):
+    for work in (subscriptions.remove, subscriptions.rotate_secret):
         with pytest.raises(Exception, match="no webhook"):
             await database.write(work, vault, stranger, webhook.number)
-    changed = await database.write(subscriptions.change_secret, vault, BANK, webhook.number)
+    changed = await database.write(subscriptions.rotate_secret, vault, BANK, webhook.number)
     assert changed.secrets[1:] == webhook.secrets
 
 
@@ -251,7 +260,7 @@ async def test_410_disables_the_webhook_until_its_owner_resumes_it(database, vau
     receiver.status = 410
     shown = await first_failures(database, vault, receiver, webhook)
     assert (shown.state, shown.waiting, shown.given_up) == ("disabled", 0, 32)
-    assert await database.write(subscriptions.take, vault, 10**12, 10**13) == []
+    assert await database.write(subscriptions.lease_webhooks, vault, 10**12, 10**13) == []
     assert receiver.refused == 32
     await database.write(subscriptions.send_again, vault, BANK, webhook.number, 1_000)
     await delivers_everything(database, vault, receiver, 1_000)
@@ -264,7 +273,7 @@ async def test_retry_after_delays_retries_and_new_events(database, vault, receiv
     shown = await first_failures(database, vault, receiver, webhook)
     assert (shown.state, shown.waiting, receiver.refused) == ("paused", 32, 32)
     assert {each.next_ms for each in await kept(database, vault, webhook)} == {121_000}
-    assert await database.write(subscriptions.take, vault, 120_999, 200_000) == []
+    assert await database.write(subscriptions.lease_webhooks, vault, 120_999, 200_000) == []
     await delivers_everything(database, vault, receiver, 121_001)
 
 

@@ -20,14 +20,14 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.iso import store
 from tallystick.services.iso.inbox import Inbox
-from tallystick.services.iso.inquiries import Answered
+from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.intake import Intake
-from tallystick.services.iso.interbank.atomic_folder import Folder
-from tallystick.services.iso.metrics import Watch
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.payment_processor import Paid, Verdicts
 from tallystick.services.iso.payment_status import Verdict
-from tallystick.services.iso.responses import Answers
-from tallystick.services.iso.worker import Parts, Working
+from tallystick.services.iso.responses import GatewayResponses
+from tallystick.services.iso.worker import GatewayWorker, WorkerParts
 from tallystick.services.personal_data.tables import bind
 from tallystick.services.personal_data.vault import open_vault
 from tests.unit.network.iso20022.samples import UETR, document
@@ -73,20 +73,22 @@ class Hub:
         await self.database.keep(migrate)
         await self.database.keep(bind, self.vault)
         clock = lambda: self.now_ms  # noqa: E731
-        self.watch = Watch(CollectorRegistry(), self.database, clock)
+        self.watch = GatewayMetrics(CollectorRegistry(), self.database, clock)
         by = Writer("BANKDEFF", None, None, None)
-        self.answers = Answers(self.database, self.vault, by, Folder(self.out), self.watch, clock)
+        self.answers = GatewayResponses(
+            self.database, self.vault, by, AtomicFolder(self.out), self.watch, clock
+        )
         self.intake = Intake(self.database, self.vault, clock, self.zone)
-        parts = Parts(self.database, self.vault, self.payments, self.answers, self, clock)
-        self.working = Working(parts, open_after_ms=30_000)
+        parts = WorkerParts(self.database, self.vault, self.payments, self.answers, self, clock)
+        self.working = GatewayWorker(parts, open_after_ms=30_000)
         self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.working.call)
         await self.intake.begin()
         await self.answers.begin()
 
-    async def answer(self, asked: Sequence[Paid]) -> Answered:
+    async def answer(self, asked: Sequence[Paid]) -> InquiryResults:
         """In the place of `Asking`."""
         self.asked += [message for _, message in asked]
-        return Answered(silent=[row.number for row, _ in asked])
+        return InquiryResults(silent=[row.number for row, _ in asked])
 
     async def take(self, *texts: str) -> object:
         """Take one file."""

@@ -7,8 +7,8 @@ import pytest
 
 from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.network.iso20022.status_writer import Writer
-from tallystick.services.iso.execution_dates import too_early
-from tallystick.services.iso.pacs008_builder import transfer_of
+from tallystick.services.iso.execution_dates import future_date_error
+from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tests.unit.network.iso20022.samples import BODIES, DAY, agent, document, one
 from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
 
@@ -23,7 +23,7 @@ def early(text: str) -> str | None:
     """The element for which a message is not taken at `NOW`."""
     message = one(text)
     assert message.faults == ()
-    fault = too_early(message, NOW)
+    fault = future_date_error(message, NOW)
     return fault and fault.element
 
 
@@ -92,5 +92,5 @@ async def test_salaries_for_tomorrow_are_refused_today_and_paid_once_tomorrow(tm
 def test_an_order_goes_to_the_other_bank_with_the_networks_day():
     text = document("pain.001.001.09").replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
     order = next(read_in_parts([text.encode()]))
-    made = transfer_of(order, Writer("BANKDEFF", None, None, None), bytes(32), NOW)
+    made = pacs008_for_order(order, Writer("BANKDEFF", None, None, None), bytes(32), NOW)
     assert made.content.settlement_date == NOW.date()

@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.services.books.database import open_database
 from tallystick.services.iso import store
-from tallystick.services.iso.interbank.atomic_folder import Folder
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tests.unit.services.iso.gateway.stage import Killed, hub, payment, uetrs
 
 STEPS = ("add", "release", "end", "published")
@@ -19,7 +19,7 @@ async def test_the_next_process_goes_on(tmp_path, monkeypatch, step, when):
     folder = tmp_path / "in"
     async with hub(tmp_path, database) as bank:
         (folder / "day.xml").write_text("<All>" + "".join(map(payment, ids)) + "</All>")
-        place = store if step in STEPS else Folder
+        place = store if step in STEPS else AtomicFolder
         plain = getattr(place, step)
 
         def dies(*arguments: object) -> None:

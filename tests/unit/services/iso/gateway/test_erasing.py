@@ -9,10 +9,10 @@ import pytest
 from tallystick.services.books.database import open_database
 from tallystick.services.books.erasure import erase
 from tallystick.services.iso import store
-from tallystick.services.iso.personal_records import HUB_RECORDS
+from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.responses import Reply
 from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of
-from tallystick.services.personal_data.record_kinds import Somebody
+from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.unit.network.iso20022.samples import IBAN, UETR, account, document, party
 from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
 
@@ -60,7 +60,7 @@ def opened(bank, sealed) -> bytes:
 async def forget(bank, typed: str) -> None:
     (person,) = bank.vault.meant(typed)
     books = SimpleNamespace(keys=bank.vault, database=bank.database)
-    await erase(books, [HUB_RECORDS], Somebody(*bank.vault.same(person)), wait_s=0)
+    await erase(books, [GATEWAY_RECORDS], DataSubject(*bank.vault.same(person)), wait_s=0)
 
 
 @pytest.mark.control(

@@ -121,7 +121,7 @@ async def test_other_orders_under_a_used_message_id_pay_nothing(after, batches, 
 
 async def test_indexing_continues_after_a_crash(tmp_path, database, monkeypatch):
     monkeypatch.setattr(store, "TOGETHER_MAX", 2)
-    monkeypatch.setattr(intake, "TOGETHER", 2)
+    monkeypatch.setattr(intake, "MESSAGES_PER_TRANSACTION", 2)
     file, index, batches = with_batches(FILE, OTHER_CUSTOMER, FILE), legacy_orders._index, []
 
     def dying(connection, keys, locations):

@@ -5,7 +5,7 @@ import pytest
 from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.services.iso.amounts import amount_of
-from tallystick.services.iso.message_ids import key_of, payment_id, uetr_for
+from tallystick.services.iso.message_ids import derived_uetr, key_of, payment_id
 from tests.unit.network.iso20022.samples import UETR, document, one
 from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
 
@@ -132,7 +132,7 @@ def test_an_order_without_a_uetr_is_paid_under_the_one_that_it_travels_with():
     """Else its return and its recall would find no payment."""
     *orders, _ = read_in_parts([document("pain.001.001.09").encode()])
     keys = [key_of(each) for each in orders]
-    assert keys == [payment_id("pacs.008", uetr_for(each)) for each in keys]
+    assert keys == [payment_id("pacs.008", derived_uetr(each)) for each in keys]
     assert len(set(keys)) == 2
 
 

@@ -10,7 +10,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import open_database
 from tallystick.services.iso import inbox, store, worker
 from tallystick.services.iso.interbank import atomic_folder
-from tallystick.services.iso.interbank.atomic_folder import Folder
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.payment_status import refused
 from tallystick.services.iso.stored_messages import unsealed
 from tests.unit.services.iso.gateway.stage import SETTLED, hub, payment, uetrs
@@ -18,7 +18,7 @@ from tests.unit.services.iso.gateway.stage import SETTLED, hub, payment, uetrs
 
 @pytest.fixture
 async def bank(tmp_path, monkeypatch):
-    monkeypatch.setattr(worker, "TROUBLE_S", 0)
+    monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with hub(tmp_path, database) as made:
         yield made
@@ -38,7 +38,9 @@ def full(*steps: str):
     with pytest.MonkeyPatch.context() as patch:
         for step in steps:
             of_store = hasattr(store, step)
-            patch.setattr(store if of_store else Folder, step, not_kept if of_store else no_room)
+            patch.setattr(
+                store if of_store else AtomicFolder, step, not_kept if of_store else no_room
+            )
         yield
 
 
@@ -165,6 +167,6 @@ def test_many_answers_need_few_open_files(tmp_path, monkeypatch):
     monkeypatch.setattr(atomic_folder, "OPEN_MAX", 3)
     handles = set()
     monkeypatch.setattr(os, "fsync", handles.add)
-    Folder(tmp_path).put({f"{number}.xml": b"x" for number in range(20)})
+    AtomicFolder(tmp_path).put({f"{number}.xml": b"x" for number in range(20)})
     assert len(list(tmp_path.glob("*.xml"))) == 20
     assert len(handles) < 10

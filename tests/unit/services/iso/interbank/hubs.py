@@ -22,20 +22,23 @@ from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.transport.tls import make_identity
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.block_store.block_ranges import keep_runs
+from tallystick.services.books.block_store.block_ranges import store_ranges
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
-from tallystick.services.books.sync.block_verifier import Checker
-from tallystick.services.iso.interbank.atomic_folder import Folder
-from tallystick.services.iso.interbank.descriptor_store import Cards
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
+from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.gateway_descriptor import Card, card_digest, card_to_bytes
-from tallystick.services.iso.interbank.gateway_keys import HubKeys, make_keys
-from tallystick.services.iso.interbank.inbound_delivery import Arriving, Settled
-from tallystick.services.iso.interbank.local_identity import OwnHub
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, make_keys
+from tallystick.services.iso.interbank.inbound_delivery import (
+    InboundDelivery,
+    SettledInboundPayment,
+)
+from tallystick.services.iso.interbank.local_identity import LocalGateway
 from tallystick.services.iso.interbank.peer_client import PATH
-from tallystick.services.iso.interbank.receiver import Taking
+from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import RootKeys
-from tallystick.services.iso.interbank.sender import Handed, Passing
+from tallystick.services.iso.interbank.sender import InterbankSender, OutboundPayment
 from tallystick.services.personal_data.identifiers import iban_mark
 from tallystick.services.personal_data.tables import bind
 from tallystick.services.personal_data.vault import open_vault
@@ -61,7 +64,7 @@ class Hub:
 
     def __init__(self, folder: Path, town: Town, bank: int) -> None:
         self.folder, self.town, self.bank = folder, town, bank
-        self.disputed: list[Settled] = []
+        self.disputed: list[SettledInboundPayment] = []
         self.directory: dict[str, bytes] = {}
         """IBAN → ledger account."""
         self.known_key = bank
@@ -95,15 +98,17 @@ class Hub:
         """Everything that a process has in memory."""
         town = self.town
         digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))
-        own = OwnHub(self.folder / "hub-card.json", self.folder / "hub-keys.json")
+        own = LocalGateway(self.folder / "hub-card.json", self.folder / "hub-keys.json")
         clock = lambda: town.now_ms  # noqa: E731
-        self.cards = Cards(self.database, digester, TownRoots(town), clock)
-        self.passing = Passing(own, self.cards, self.database, self.vault)
-        self.taking = Taking(own, self.cards, self.books, self.vault, self._directory, clock)
-        self.arriving = Arriving(
+        self.cards = DescriptorStore(self.database, digester, TownRoots(town), clock)
+        self.passing = InterbankSender(own, self.cards, self.database, self.vault)
+        self.taking = EnvelopeReceiver(
+            own, self.cards, self.books, self.vault, self._directory, clock
+        )
+        self.arriving = InboundDelivery(
             self.books,
             self.vault,
-            Folder(self.folder / "received"),
+            AtomicFolder(self.folder / "received"),
             Writer("BANKFRPPXXX", None, None, None),
             self.disputed.append,
             clock,
@@ -119,7 +124,7 @@ class Hub:
     def renew_card(self, made_ms: int, **changes: Any) -> Card:
         """Make new keys and a card for them, signed by the bank's root key."""
         make_keys(self.folder / "hub-keys.json", made_ms)
-        sealing, signing = HubKeys.load(self.folder / "hub-keys.json").newest
+        sealing, signing = GatewayKeys.load(self.folder / "hub-keys.json").newest
         chain = self.town.ledger.chain
         card = Card("tallystick/hub-card", 1, chain, self.bank, made_ms, self.url, self.tls, sealing, signing)  # fmt: skip
         self.card = self.sign(structs.replace(card, **changes))
@@ -135,9 +140,9 @@ class Hub:
         """Write the town's new blocks, and give out what has arrived."""
         height, blocks = self._blocks, self.town.blocks
         if blocks[height:]:
-            checker = Checker(self.town.genesis, height, blocks[height - 1].link)
+            checker = BlockRangeVerifier(self.town.genesis, height, blocks[height - 1].link)
             runs = [checker.take(data) for data in runs_of(self.town, height + 1)]
-            await self.database.write(keep_runs, runs)
+            await self.database.write(store_ranges, runs)
             await self.database.write(BlockWriter().write, blocks[height:])
         self._blocks = len(blocks)
         return await self.arriving.look()
@@ -182,7 +187,9 @@ def message(name: str = "pacs.008.001.08", **changes: str) -> Message:
     return one(text)
 
 
-def handed(town: Town, payer: Holder, payee: Holder, number: int = 1, /, **changes: Any) -> Handed:
+def handed(
+    town: Town, payer: Holder, payee: Holder, number: int = 1, /, **changes: Any
+) -> OutboundPayment:
     """A payment of 1250.75 EUR, which is what the samples are about."""
     values: dict[str, Any] = {
         "payment": bytes([number]) * 32,
@@ -193,4 +200,4 @@ def handed(town: Town, payer: Holder, payee: Holder, number: int = 1, /, **chang
         "until_ms": town.now_ms + 600_000,
         "message": message(),
     }
-    return Handed(**(values | changes))
+    return OutboundPayment(**(values | changes))

@@ -4,8 +4,8 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.iso.interbank import store
-from tallystick.services.iso.interbank.atomic_folder import STAGED, Folder
-from tallystick.services.iso.interbank.sender import NotHanded, Told
+from tallystick.services.iso.interbank.atomic_folder import STAGED, AtomicFolder
+from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundNotice
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import one
 from tests.unit.services.iso.interbank.hubs import handed, hubs, message
@@ -52,7 +52,7 @@ async def test_a_message_is_given_out_once_wherever_the_hub_dies(
 
             return dies
 
-        place = Folder if hasattr(Folder, dies_at) else store
+        place = AtomicFolder if hasattr(AtomicFolder, dies_at) else store
         with monkeypatch.context() as patch:
             patch.setattr(place, dies_at, after(getattr(place, dies_at)))
             with pytest.raises(Died):
@@ -103,14 +103,14 @@ async def test_a_full_disk_at_the_sender_keeps_the_payment_back(town, tmp_path, 
         with monkeypatch.context() as patch:
             patch.setattr(alder.database, "keep", full)
             assert await alder.passing.hand_over(BIRCH, [payment]) == [
-                NotHanded("", "the disk is full")
+                DeliveryFailure("", "the disk is full")
             ]
         assert isinstance((await alder.passing.hand_over(BIRCH, [payment]))[0], bytes)
 
 
 async def test_a_recall_arrives_once_for_a_payment_that_did(town, tmp_path):
     payer, payee = town.root(ALDER), town.root(BIRCH)
-    recall = Told(b"\7" * 32, b"\1" * 32, message("camt.056.001.08"))
+    recall = OutboundNotice(b"\7" * 32, b"\1" * 32, message("camt.056.001.08"))
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         assert [end.code for end in await alder.passing.tell(BIRCH, [recall])] == ["NOOR"]
         (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])

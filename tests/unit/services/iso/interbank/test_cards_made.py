@@ -7,9 +7,9 @@ import pytest
 from msgspec import structs
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.iso.interbank.commands import Desk
-from tallystick.services.iso.interbank.gateway_keys import HubKeys
-from tallystick.services.iso.interbank.local_identity import OwnHub
+from tallystick.services.iso.interbank.commands import GatewayAdmin
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys
+from tallystick.services.iso.interbank.local_identity import LocalGateway
 from tallystick.services.iso.interbank.root_keys import RootKeys
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH
@@ -32,7 +32,7 @@ def desk_of(hub, key):
         card_keys=folder / "new-keys.json",
     )
     config = SimpleNamespace(tls_certificate=folder / "tls.crt")
-    return Desk(settings, config, hub.books, hub.cards)
+    return GatewayAdmin(settings, config, hub.books, hub.cards)
 
 
 async def test_a_card_that_was_made_is_known_at_another_bank_by_its_file(town, tmp_path):
@@ -43,18 +43,18 @@ async def test_a_card_that_was_made_is_known_at_another_bank_by_its_file(town, t
         card, file, missing = await desk.make_card(ADDRESS, new_keys=False, add_to=None)
         assert (card.bank, card.url, card.tls_key_hash, missing) == (BIRCH, ADDRESS, birch.tls, 0)
         assert desk.settings.card_keys.stat().st_mode & 0o777 == 0o600
-        assert OwnHub(file, desk.settings.card_keys).card == card
+        assert LocalGateway(file, desk.settings.card_keys).card == card
         town.now_ms = card.made_ms
         told = await desk_of(alder, ALDER).know(file)
         assert told == (card, "Birch & Sons <Bank>")
-        assert await alder.cards.to_call(BIRCH) == card
+        assert await alder.cards.approved_descriptor(BIRCH) == card
         assert (card, "Birch & Sons <Bank>") in await desk_of(alder, ALDER).known()
 
         again, *_ = await desk.make_card("", new_keys=False, add_to=None)
         assert (again.url, again.sealing_key) == (ADDRESS, card.sealing_key)
         renewed, *_ = await desk.make_card("", new_keys=True, add_to=None)
         assert renewed.sealing_key != card.sealing_key
-        assert list(HubKeys.load(desk.settings.card_keys).opening) == [
+        assert list(GatewayKeys.load(desk.settings.card_keys).opening) == [
             renewed.sealing_key,
             card.sealing_key,
         ]
@@ -82,4 +82,4 @@ async def test_secrets_that_others_may_read_are_not_used(town, tmp_path):
         keys = birch.folder / "hub-keys.json"
         keys.chmod(0o640)
         with pytest.raises(OperationalError, match="chmod 600"):
-            HubKeys.load(keys)
+            GatewayKeys.load(keys)

@@ -6,13 +6,17 @@ import pytest
 
 from tallystick.services.iso.interbank import handovers
 from tallystick.services.iso.interbank.handovers import Handovers
-from tallystick.services.iso.interbank.sender import Handed, NotHanded, Told
+from tallystick.services.iso.interbank.sender import (
+    DeliveryFailure,
+    OutboundNotice,
+    OutboundPayment,
+)
 
 SLOW, QUICK = 2, 3
 
 
 class Banks:
-    """Stands in for `Passing`. The bank `SLOW` responds only after `responds` is set."""
+    """Stands in for `InterbankSender`. The bank `SLOW` responds only after `responds` is set."""
 
     def __init__(self) -> None:
         self.responds = asyncio.Event()
@@ -32,13 +36,13 @@ def _no_waiting(monkeypatch):
     monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
 
 
-def payment(id_: bytes, payee: bytes = b"payee") -> list[Handed]:
-    return [Handed(id_, b"payer", payee, "EUR", 1, 0, None)]
+def payment(id_: bytes, payee: bytes = b"payee") -> list[OutboundPayment]:
+    return [OutboundPayment(id_, b"payer", payee, "EUR", 1, 0, None)]
 
 
 def is_postponed(results) -> bool:
     (result,) = results
-    return isinstance(result, NotHanded) and not result.is_final
+    return isinstance(result, DeliveryFailure) and not result.is_final
 
 
 async def test_a_slow_call_continues_and_its_result_is_used_later():
@@ -65,7 +69,7 @@ async def test_a_result_is_not_used_for_another_payee():
 
 async def test_a_recall_does_not_wait_either_and_closing_ends_the_call():
     calls = Handovers(Banks(), wait_s=0)
-    assert is_postponed(await calls.tell(SLOW, [Told(b"1", b"about", None)]))
+    assert is_postponed(await calls.tell(SLOW, [OutboundNotice(b"1", b"about", None)]))
     (running,) = calls._notices.running
     await calls.close()
     assert running.cancelled()

@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.services.iso.interbank.message_proofs import prove
-from tallystick.services.iso.interbank.sender import NotHanded
+from tallystick.services.iso.interbank.sender import DeliveryFailure
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import one
 from tests.unit.services.iso.interbank.hubs import handed, hubs, message
@@ -52,7 +52,7 @@ async def test_the_same_message_again_gets_the_same_root_and_another_one_is_refu
         assert await alder.passing.hand_over(BIRCH, [later]) == first
         other = handed(town, payer, payee, message=message(Blau="Rot", Petit="Grand"))
         (refused,) = await alder.passing.hand_over(BIRCH, [other])
-        assert refused == NotHanded(
+        assert refused == DeliveryFailure(
             "AM05", "a different message was already accepted for this payment"
         )
         assert await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)]) == first
@@ -67,7 +67,7 @@ async def test_many_payments_go_in_few_requests_and_each_gets_its_own_answer(
         many = [handed(town, payer, payee, number) for number in range(1, 8)]
         many[4] = handed(town, payer, payee, 5, amount_minor=1250_74)
         roots = await alder.passing.hand_over(BIRCH, many)
-        assert roots[4] == NotHanded(
+        assert roots[4] == DeliveryFailure(
             "AM09", "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR"
         )
         assert len({*roots} - {roots[4]}) == 6
@@ -108,7 +108,7 @@ async def test_a_payment_between_other_accounts_than_the_message_says_is_refused
 
         async def code(**changes):
             (end,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee, **changes)])
-            return end.code if isinstance(end, NotHanded) else "taken"
+            return end.code if isinstance(end, DeliveryFailure) else "taken"
 
         assert await code() == "taken"
         assert await code(payment=b"2" * 32, payee=other.account) == "AC03"
@@ -136,7 +136,9 @@ async def test_each_payment_of_one_envelope_is_held_to_its_own_payee(town, tmp_p
             for number, (iban, payee) in enumerate(paid, 1)
         ]
         ends = await alder.passing.hand_over(BIRCH, payments)
-    taken = [each for each, end in zip(paid, ends, strict=True) if not isinstance(end, NotHanded)]
+    taken = [
+        each for each, end in zip(paid, ends, strict=True) if not isinstance(end, DeliveryFailure)
+    ]
     assert taken == list(zip(ibans, (petit, blau, root), strict=True))
 
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from tallystick.network.iso20022.values import Case
-from tallystick.services.iso.interbank.sender import Told
+from tallystick.services.iso.interbank.sender import OutboundNotice
 from tallystick.services.iso.message_ids import key_of
 from tallystick.services.iso.recall_responses import notices_for, refusal_of
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
@@ -36,7 +36,9 @@ async def test_only_the_payees_bank_declines_and_only_the_recall_that_it_answers
         town.seal(town.pays(payer, payee, 1250_75, "EUR", ID, payload_root=root))
         await birch.follow()
 
-        (stranger,) = await cedar.passing.tell(ALDER, [Told(b"\7" * 32, ID, response("RJCR"))])
+        (stranger,) = await cedar.passing.tell(
+            ALDER, [OutboundNotice(b"\7" * 32, ID, response("RJCR"))]
+        )
         assert stranger.is_final
         assert await birch.passing.tell(*await notices(response("PDCR"))) == [None]
         assert await refusal() is None

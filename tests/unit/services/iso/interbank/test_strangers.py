@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.iso.interbank import envelope as envelopes
 from tallystick.services.iso.interbank.envelope import ENVELOPE, Batch, seal
 from tallystick.services.iso.interbank.peer_client import PATH
-from tallystick.services.iso.interbank.sender import NotHanded, _passed
+from tallystick.services.iso.interbank.sender import DeliveryFailure, _passed
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.services.iso.interbank.hubs import handed, hubs
 
@@ -103,7 +103,7 @@ async def test_new_keys_are_known_by_themselves_and_what_is_sealed_for_old_ones_
         new = birch.renew_card(2)
         (root,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
         assert isinstance(root, bytes)
-        assert await alder.cards.to_call(BIRCH) == new
+        assert await alder.cards.approved_descriptor(BIRCH) == new
         before, _ = alder.card, alder.renew_card(3)
         (root,) = await alder.passing.hand_over(BIRCH, [payment_of(town, 2)])
         assert isinstance(root, bytes)
@@ -114,18 +114,18 @@ async def test_new_keys_are_known_by_themselves_and_what_is_sealed_for_old_ones_
 async def test_a_hub_that_has_moved_is_called_only_after_a_person_has_agreed(town, tmp_path):
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         moved = birch.renew_card(2, url="https://127.0.0.1:1")
-        await alder.cards.meet(moved)
+        await alder.cards.store_received(moved)
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
         assert "the unapproved address https://127.0.0.1:1;" in end.sentence
         await alder.cards.know(moved)
-        assert await alder.cards.to_call(BIRCH) == moved
+        assert await alder.cards.approved_descriptor(BIRCH) == moved
 
 
 async def test_a_hub_without_a_card_and_one_that_does_not_answer_may_be_tried_again(town, tmp_path):
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (end,) = await alder.passing.hand_over(CEDAR, [payment_of(town)])
         why = "the gateway of bank 4 is unknown; get its descriptor and run `tallystick iso trust FILE`"
-        assert end == NotHanded("", why)
+        assert end == DeliveryFailure("", why)
         await birch.runner.cleanup()
         (end,) = await alder.passing.hand_over(BIRCH, [payment_of(town)])
         assert (end.code, "cannot reach" in end.sentence) == ("", True)
