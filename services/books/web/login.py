@@ -10,7 +10,7 @@ from tallystick.server.bounds import TOKEN_BYTES_MAX
 from tallystick.services.books.web.request_context import SHARED, WebDependencies
 from tallystick.services.books.web.sessions import (
     FORM,
-    ID_TOKEN_COOKIE,
+    OIDC_HINT_COOKIE,
     SESSION,
     Identity,
     drop_cookie,
@@ -105,7 +105,7 @@ async def sign_out(request: web.Request) -> web.Response:
     else:
         response = web.Response(status=303, headers={hdrs.LOCATION: "/sign-in"})
     drop_cookie(response, SESSION)
-    drop_cookie(response, ID_TOKEN_COOKIE)
+    drop_cookie(response, OIDC_HINT_COOKIE)
     return response
 
 
@@ -117,7 +117,7 @@ def _provider_logout_url(request: web.Request) -> str:
         return ""
     id_token = (
         pages.sessions.decrypt_cookie(
-            ID_TOKEN_COOKIE, request.cookies.get(ID_TOKEN_COOKIE, ""), str
+            OIDC_HINT_COOKIE, request.cookies.get(OIDC_HINT_COOKIE, ""), str
         )
         or ""
     )

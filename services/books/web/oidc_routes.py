@@ -15,7 +15,7 @@ from tallystick.services.books.web.request_context import SHARED
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,
-    ID_TOKEN_COOKIE,
+    OIDC_HINT_COOKIE,
     SIGN_IN_STATE_COOKIE,
     drop_cookie,
     set_cookie,
@@ -64,9 +64,9 @@ async def oidc_callback(request: web.Request) -> web.Response:
         drop_cookie(response, SIGN_IN_STATE_COOKIE)
         return response
     drop_cookie(response, SIGN_IN_STATE_COOKIE)
-    out = pages.sessions.encrypt_cookie(ID_TOKEN_COOKIE, arrived.id_token)
+    out = pages.sessions.encrypt_cookie(OIDC_HINT_COOKIE, arrived.id_token)
     if len(out) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - taken):
-        set_cookie(response, ID_TOKEN_COOKIE, out)
+        set_cookie(response, OIDC_HINT_COOKIE, out)
     else:  # without the ID token, the provider asks the user to confirm sign-out
-        drop_cookie(response, ID_TOKEN_COOKIE)
+        drop_cookie(response, OIDC_HINT_COOKIE)
     return response

@@ -38,7 +38,7 @@ length this server and proxies limit.
 """
 SIGN_IN_STATE_COOKIE: Final = "__Host-books-way"
 """Cookie with the state of an OpenID Connect sign-in in progress."""
-ID_TOKEN_COOKIE: Final = "__Host-books-out"
+OIDC_HINT_COOKIE: Final = "__Host-books-out"
 """Cookie with the ID token that the identity provider needs for sign-out."""
 _NONCE_BYTES: Final = 12
 _SEAL_BYTES: Final = _NONCE_BYTES + 16

@@ -110,7 +110,7 @@ def test_a_fault_of_ours_after_sending_is_not_known_yet_and_no_traceback(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def faulty(node: FakeNode, raws: list[bytes]) -> Any:
-        monkeypatch.setattr("tallystick.wallet.submission.retry.Retrying._hear", None)
+        monkeypatch.setattr("tallystick.wallet.submission.retry.RetryingSubmission._hear", None)
         return silent(node, raws)
 
     desk.node.manner = faulty

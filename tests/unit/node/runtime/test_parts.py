@@ -401,14 +401,14 @@ def test_a_node_whose_terminal_is_closed_ends_in_order() -> None:
     """
     script = """
 import asyncio, os, sys
-from tallystick.server.process.supervisor import Supervisor, NodeComponent
+from tallystick.server.process.supervisor import Supervisor, Component
 from tallystick.server.process.log_setup import configure_logging
 configure_logging("bank-a")
 async def wait(): await asyncio.Event().wait()
 async def start(): pass
 async def stop(): os.write(int(sys.argv[1]), b"stopped")
 def ready(): os.write(int(sys.argv[1]), b"ready ")
-sys.exit(asyncio.run(Supervisor([NodeComponent("disk", start, stop)], wait).run(ready)))
+sys.exit(asyncio.run(Supervisor([Component("disk", start, stop)], wait).run(ready)))
 """
     read, write = os.pipe()
     pid, terminal = pty.fork()
@@ -429,13 +429,13 @@ sys.exit(asyncio.run(Supervisor([NodeComponent("disk", start, stop)], wait).run(
 def test_a_part_that_holds_up_the_loop_does_not_hold_up_the_end(halts: bool, code: int) -> None:
     script = f"""
 import asyncio, os, signal, sys, threading
-from tallystick.server.process.supervisor import NodeComponent, Supervisor, run_process
+from tallystick.server.process.supervisor import Component, Supervisor, run_process
 async def start(): pass
 async def stop(): threading.Event().wait()
 async def wait():
     if {halts}: return "internal invariant violated"
     await asyncio.Event().wait()
-async def build(): return Supervisor([NodeComponent("disk", start, stop)], wait)
+async def build(): return Supervisor([Component("disk", start, stop)], wait)
 sys.exit(run_process(build, lambda: os.kill(os.getpid(), signal.SIGTERM), 0.01))
 """
     if halts:

@@ -29,7 +29,7 @@ def short_stretches() -> Iterator[None]:
     """Of 8 entries, so that an ordinary town has many."""
     with pytest.MonkeyPatch.context() as patch:
         for module in (block_writer, row_builder):
-            patch.setattr(module, "STRETCH", 8)
+            patch.setattr(module, "CHUNK_ENTRIES", 8)
         patch.setattr(running_totals, "INDIVIDUAL_ENTRIES_MAX", 10)
         yield
 

@@ -193,7 +193,7 @@ def test_nobody_is_led_to_an_issuer_that_has_not_answered_in_full(
 def test_nobody_is_led_to_an_issuer_that_is_silent_and_a_crowd_asks_it_once(
     day: Everyday, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for pause in ("AGAIN_S", "SILENT_S"):  # however long the crowd takes here
+    for pause in ("AGAIN_S", "UNREACHABLE_RETRY_S"):  # however long the crowd takes here
         monkeypatch.setattr(oidc_discovery, pause, 3_600.0)
     (tmp_path / "books.secret").write_text("s3cret")
     with issuing_beside(tmp_path) as issuer:
