@@ -1,6 +1,8 @@
-"""A whole HTTP interface over real TLS on loopback, with a small fake ledger and a fake driver behind the real ports.
+"""Runs the node's full HTTP API over real TLS on loopback, backed by a small fake ledger and a fake
+driver.
 
-Everything between the socket and the port is the product's own. The clock stands still at `NOW_MS` unless a test moves it.
+Everything between the socket and those fakes is production code. The clock is frozen at `NOW_MS`
+unless a test advances it.
 """
 
 import asyncio
@@ -118,7 +120,7 @@ class NodeStatus:
 
 
 def transfer_of(account: AccountId, creditor: AccountId, number: int = 1) -> bytes:
-    """A transfer that spend key 1 signed."""
+    """Return a transfer signed by spend key 1."""
     draft = replace(
         examples.transfer(),
         chain=NETWORK.chain,
@@ -132,7 +134,7 @@ def transfer_of(account: AccountId, creditor: AccountId, number: int = 1) -> byt
 
 
 def payment_of(account: AccountId, creditor: AccountId, number: int) -> bytes:
-    """A payment that may wait; spend key 1 signed it."""
+    """Return a payment that may be held, signed by spend key 1."""
     plain = TRANSACTION.decode(transfer_of(account, creditor, number))
     assert isinstance(plain, Transfer)
     names = "chain", "lane", "account", "id", "valid_until_ms", "payload_root", "creditor", "asset", "amount_minor"  # fmt: skip
@@ -150,9 +152,11 @@ class FakeLedger:
         self.raws = list(raws)
         self.convicted: list[EvidenceFile] = []
         self.said: tuple[Status, bool, int] = (Status.SETTLED, True, 0)
-        """What outcomes say: status, whether it is final, reason."""
+        """The status, finality and reason that every outcome reports."""
         self.waited = 0
-        """So many of the last transactions were ordered by an earlier block, and ended in this one."""
+        """The number of trailing transactions that were ordered in an earlier block and became
+        final in this one.
+        """
         self.accounts = {
             name: Account(
                 number,
@@ -181,7 +185,7 @@ class FakeLedger:
     def absence(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Callable[[], AbsenceProof]:
-        """Every window up to now is closed and empty."""
+        """Return a proof builder. Every window up to now is closed and empty."""
         if valid_until_ms > NOW_MS:
             raise Refused(RejectReason.NOT_FOUND, "The window is not closed.")
         state = StateMap()
@@ -198,7 +202,7 @@ class FakeLedger:
         return None
 
     def check_known(self, valid_until_ms: int | None, /) -> None:
-        """All blocks are here."""
+        """Do nothing, because no blocks are pruned."""
 
     def locate_body(self, wanted: bytes, /) -> Place | None:
         for index, raw in enumerate(self.raws):
@@ -217,7 +221,7 @@ class FakeLedger:
         return BUNDLE.encode(Bundle(self._block_proof(), items))
 
     def run(self, first: int, /) -> bytes:
-        """No block that anybody could check."""
+        """Return a block range that contains no verifiable block."""
         return msgspec.msgpack.encode((self.height, None))
 
     def evidence(self) -> list[EvidenceFile]:
@@ -275,7 +279,9 @@ class FakeLedger:
 
 @dataclass
 class FakeNode:
-    """Behind the ports `Node` and `Submitter`. `answers` scripts the outcome of a body; others are received."""
+    """A fake `Node` and `Submitter`. `answers` sets the outcome per body; all others are reported
+    as received.
+    """
 
     ledger: FakeLedger
     status_now: NodeStatus = NodeStatus()
@@ -286,7 +292,7 @@ class FakeNode:
     refusal: Refused | None = None
     hold: threading.Event | None = None
     room: bool = True
-    """If given, a submission waits for it: a driver that is slow."""
+    """If set, submissions block on it, which simulates a slow driver."""
 
     @property
     def reader(self) -> FakeLedger:
@@ -338,7 +344,7 @@ class FakeNode:
 
 @dataclass
 class FakeLeading:
-    """Confirms every read, and hands over to member 1; a refusal, if one is given."""
+    """Confirms every read and transfers leadership to validator 1, unless `refusal` is set."""
 
     refusal: RejectReason | None = None
     reads: int = 0
@@ -380,7 +386,7 @@ class Clock:
 
 
 def certificate_files(folder: Path, name: str) -> tuple[Path, Path]:
-    """A self-signed certificate and its key, as files."""
+    """Write a self-signed certificate and its key, and return their paths."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     begin = datetime.now(UTC) - timedelta(days=1)
@@ -402,7 +408,7 @@ def certificate_files(folder: Path, name: str) -> tuple[Path, Path]:
 
 
 def principal_entry(certificate: Path, participant: int = 2) -> str:
-    """An entry of a principals file: somebody who submits for a bank."""
+    """Return a principals file entry for a client that submits for a bank."""
     return f"""
 [[principal]]
 name = "{certificate.stem}"
@@ -414,7 +420,7 @@ participant = {participant}
 
 
 class Issuer:
-    """An issuer of tokens with an ES256 and an Ed25519 key."""
+    """A test identity provider with an ES256 key and an Ed25519 key."""
 
     def __init__(self) -> None:
         self.es256 = ECKey.generate_key("P-256", parameters={"kid": "p"})
@@ -425,7 +431,7 @@ class Issuer:
         return json.dumps({"keys": keys}).encode()
 
     def token(self, scope: str, participant: int | None = None, **claims: object) -> str:
-        """A good token; claims given replace or (None) remove those of a good one."""
+        """Return a valid token. `claims` override the defaults, and None removes a claim."""
         full: dict[str, object] = {
             "sub": "tester",
             "scope": scope,
@@ -438,7 +444,7 @@ class Issuer:
 
 
 class Stage:
-    """Starts the server in a thread of its own; a context manager."""
+    """Context manager that runs the server in a separate thread."""
 
     def __init__(
         self,
@@ -458,7 +464,7 @@ class Stage:
         self.foreign = transfer_of(OTHER, THIRD, 2)
         self.node = FakeNode(FakeLedger([self.settled, self.foreign]))
         self.waiting: set[tuple[bytes, bytes]] = set()
-        """(account, id) of what the node says that it has waiting."""
+        """The (account, id) pairs that the node reports as pending."""
         self.audit = FakeAudit()
         self.leading = FakeLeading()
         self.principal_files = certificate_files(folder, "treasury")

@@ -1,4 +1,4 @@
-"""The commands on the page about the interface work as they are written."""
+"""The commands in the node API reference work as written."""
 
 import re
 import shutil

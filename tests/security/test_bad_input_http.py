@@ -1,6 +1,7 @@
-"""Bad input at the HTTP edge, over real TLS: each kind has its own status and code, and the node goes on.
+"""Each kind of invalid HTTP input gets its own status and code over real TLS, and the node keeps
+running.
 
-Transactions first (the table of `bad_inputs`), then requests that are no requests, then bounds at and over, then floods.
+Covers invalid transactions (the table in `bad_inputs`), malformed requests, limits, and floods.
 """
 
 import contextlib
@@ -57,7 +58,7 @@ def target_of(stage: Stage) -> Target:
 
 
 def cases() -> tuple[Case, ...]:
-    """The table without an address: only its names and bytes are used."""
+    """Return the table of cases for a dummy target. Only their names and bytes are used."""
     blank = Target(
         None,  # type: ignore[arg-type]
         "",
@@ -108,7 +109,7 @@ def test_a_final_one_brings_its_receipt(stage: Stage, target: Target) -> None:
     assert result["receipt"]["outcome"]["status"] == "SETTLED"
 
 
-# -- requests that are none ------------------------------------------------------------------------------------
+# Malformed requests
 
 BAD_JSON = {
     "empty": b"",
@@ -279,7 +280,7 @@ def test_a_body_that_ends_early_disturbs_nobody(stage: Stage, target: Target) ->
     assert len(stage.node.seen) == before
 
 
-# -- bounds, at and over -----------------------------------------------------------------------------------------
+# At and over the limits
 
 
 def test_a_body_at_its_bound_is_read_and_over_it_is_413(target: Target) -> None:
@@ -308,7 +309,9 @@ def test_the_binary_twin_has_the_same_bound(stage: Stage) -> None:
 
 
 def test_a_full_node_refuses_bulk_before_it_reads_it(stage: Stage, target: Target) -> None:
-    """A single payment still gets its own answer: it may be one that waits here already."""
+    """A single payment still gets an individual response, because it may already be pending at this
+    node.
+    """
     body = msgpack.encode([1, 0, [good(target, 703)]])
     handed_in = len(stage.node.seen)
     stage.node.room = False
@@ -349,7 +352,7 @@ def test_0x_and_capitals_are_taken(stage: Stage, target: Target) -> None:
     assert stage.node.seen[-1][1:] == (Wait.FINAL, 2, bounds.TIMEOUT_MS_DEFAULT / 1000)
 
 
-# -- the binary twin ---------------------------------------------------------------------------------------------
+# MessagePack submissions
 
 
 def test_the_binary_twin_answers_states_and_one_bundle_for_each_block(
@@ -367,7 +370,7 @@ def test_the_binary_twin_answers_states_and_one_bundle_for_each_block(
     assert [item.outcome.index for item in bundle.items] == [0, 1]
 
 
-# -- too much ----------------------------------------------------------------------------------------------------
+# Overload
 
 
 @pytest.mark.parametrize("reason", [RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT])
@@ -482,7 +485,7 @@ def test_the_crowd_that_waits_is_bounded_for_each_principal(
 
 
 def known(stage: Stage) -> ssl.SSLSocket:
-    """A connection on which somebody has said who he is."""
+    """Return a connection that has made an authenticated request."""
     connection = stage.edge.connect()
     token = stage.issuer.token("read:own", 2)
     request = f"GET /v1/status HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
@@ -511,7 +514,7 @@ def test_connections_beyond_the_bound_are_closed_while_all_others_are_in_use(
 
 
 def test_strangers_who_say_nothing_keep_no_client_out(tmp_path: Path) -> None:
-    """Fourteen silent connections a second would fill every place, each for 75 seconds."""
+    """Otherwise 14 idle connections per second, each kept for 75 seconds, would fill every slot."""
     stage = Stage(tmp_path)
     stage.server._connections_max = 4
     with stage:
@@ -544,7 +547,7 @@ def test_a_client_that_trickles_its_body_gets_408(
         assert bare.recv(4_096).startswith(b"HTTP/1.1 408")
 
 
-# -- readiness ---------------------------------------------------------------------------------------------------
+# Readiness
 
 
 def test_ready_means_caught_up_with_a_quorum_and_not_halted(tmp_path: Path) -> None:

@@ -1,4 +1,6 @@
-"""The same table of bad input against a real node: what the fakes promised is what a ledger answers."""
+"""Runs the table of invalid input against a real node, to confirm that it responds like the
+fakes.
+"""
 
 import threading
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Whatever stands in a question to the books, the answer is one of ours, and no fault of the server."""
+"""Any query to the books service gets a well-formed response, never an internal server error."""
 
 from collections.abc import Iterator
 from http.client import HTTPSConnection
@@ -56,7 +56,7 @@ def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[B
 
 @pytest.fixture(scope="module")
 def connection(stage: BooksStage) -> Iterator[HTTPSConnection]:
-    """One for all questions: a handshake takes longer than an answer."""
+    """One connection shared by all requests, because a handshake takes longer than a request."""
     edge = stage.edge
     opened = HTTPSConnection(edge.host, edge.port, timeout=20, context=edge.context())
     yield opened
@@ -75,7 +75,7 @@ PATHS = {
     if route.method == "GET" and not route.lasts
     for name, _ in route.query
 }
-"""Parameter → a path that takes it."""
+"""Maps each parameter to a path that accepts it."""
 
 
 @pytest.mark.parametrize("name", sorted(PATHS))
@@ -119,7 +119,7 @@ def test_an_odd_last_event_id_is_told_before_a_stream_begins(
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
     if not value.isprintable() or not value.isascii():
-        return  # no client can send it in a header
+        return  # cannot be sent in a header
     headers = {"Last-Event-ID": value}
     reply = stage.edge.call("HEAD", "/v1/stream", token=stage.supervisor, headers=headers)
     assert reply.status in (200, 400, 503)

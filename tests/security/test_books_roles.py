@@ -23,7 +23,9 @@ def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[B
 def test_an_app_of_one_customer_sees_nothing_of_the_banks_others(
     stage: BooksStage, day: Everyday
 ) -> None:
-    """Alice's app: her bank's root account and every payment that is not hers are out of its sight, also in a search."""
+    """Alice's app cannot see her bank's root account or other customers' payments, even through
+    search.
+    """
     token = stage.customer(day.alice)
     root = day.town.root(day.alice.bank)
     for path in ("history", "balances", "statement", "stream"):
@@ -41,7 +43,9 @@ def test_an_app_of_one_customer_sees_nothing_of_the_banks_others(
     "AML tipping off", "a customer is not told that an AML rule stopped their payment"
 )
 def test_no_word_of_a_rule_reaches_a_customer(stage: BooksStage, day: Everyday) -> None:
-    """Why a rule stopped a payment is for the payer's bank and the supervisor: anybody else might tip him off."""
+    """Only the payer's bank and the supervisor may see why a rule stopped a payment. Anyone else
+    could tip off the payer.
+    """
     place = "{}-{}".format(*day.places["ROLLING_TOTAL"])
     own = stage.get(f"/v1/payments/{place}", stage.customer(day.alice))
     assert (own.document["status"], own.document["reason"]) == ("rejected", None)

@@ -1,4 +1,6 @@
-"""What is the connection's, whoever speaks: places, clients that leave, errors before any route, request ids, HEAD."""
+"""Connection handling for all callers: slots, disconnects, errors before routing, request ids and
+HEAD.
+"""
 
 import json
 import re
@@ -28,7 +30,7 @@ def ask(connection: ssl.SSLSocket, token: str, path: str = "/v1/status") -> byte
 
 
 def raw(stage: Stage, request: bytes) -> Reply:
-    """The answer to these very bytes, read to its end."""
+    """Send raw bytes and return the complete response."""
     with stage.edge.connect() as bare:
         bare.sendall(request)
         data = b""
@@ -40,7 +42,7 @@ def raw(stage: Stage, request: bytes) -> Reply:
     return Reply(int(first.split()[1]), headers, body)
 
 
-# -- places ------------------------------------------------------------------------------------------------------
+# Connection slots
 
 
 def test_idle_connections_of_one_client_shut_nobody_out(tmp_path: Path) -> None:
@@ -58,7 +60,7 @@ def test_idle_connections_of_one_client_shut_nobody_out(tmp_path: Path) -> None:
         for _ in range(3):
             with stage.edge.connect() as one_more:
                 assert ask(one_more, calm) == b"HTTP/1.1 200"
-        # Who has one connection keeps it, though it has been idle for longer than all the others.
+        # A client with only one connection keeps it, even though it has been idle the longest.
         first.recv(65_536)
         assert ask(first, calm) == b"HTTP/1.1 200"
         for each in (first, *opened):
@@ -68,7 +70,7 @@ def test_idle_connections_of_one_client_shut_nobody_out(tmp_path: Path) -> None:
 def test_requests_under_way_have_a_bound_for_each_principal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On connections in use nobody makes room, so nobody may have all of them in use."""
+    """Busy connections are never evicted, so no principal may occupy all of them."""
     monkeypatch.setattr(bounds, "REQUESTS_PER_PRINCIPAL_MAX", 2)
     with Stage(tmp_path) as stage:
         greedy, calm = (
@@ -90,7 +92,7 @@ def test_requests_under_way_have_a_bound_for_each_principal(
             each.close()
 
 
-# -- clients that leave ------------------------------------------------------------------------------------------
+# Client disconnects
 
 
 def test_a_client_that_leaves_in_the_middle_is_no_failure_of_ours(tmp_path: Path) -> None:
@@ -111,7 +113,7 @@ def test_a_client_that_leaves_in_the_middle_is_no_failure_of_ours(tmp_path: Path
     assert {line["log_level"] for line in lines} <= {"debug"}
 
 
-# -- errors before any route -------------------------------------------------------------------------------------
+# Errors before routing
 
 HEAD = b"GET /healthz HTTP/1.1\r\nHost: x\r\n"
 SECRET = b"a" * 9_000
@@ -156,7 +158,7 @@ def test_every_error_is_a_problem_document(
     assert SECRET not in reply.body, "nothing that was sent is repeated"
 
 
-# -- request ids -------------------------------------------------------------------------------------------------
+# Request ids
 
 
 def test_a_request_id_goes_from_the_client_through_the_log_to_the_answer(stage: Stage) -> None:
@@ -192,7 +194,7 @@ def test_an_id_that_is_no_plain_word_is_replaced(stage: Stage, wanted: str) -> N
     assert stage.edge.call("GET", "/healthz", headers=longest).headers["x-request-id"] == "a" * 64
 
 
-# -- HEAD and formats --------------------------------------------------------------------------------------------
+# HEAD and formats
 
 
 def test_head_works_where_get_does_and_nowhere_else(stage: Stage) -> None:
@@ -240,7 +242,7 @@ def test_metrics_come_in_the_format_that_is_accepted(
     assert b"tallystick_height 1.0" in reply.body
 
 
-# -- where it listens --------------------------------------------------------------------------------------------
+# Listen addresses
 
 
 def test_the_address_of_everything_is_reached_by_both_families(tmp_path: Path) -> None:

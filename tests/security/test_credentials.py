@@ -1,4 +1,6 @@
-"""Keys of issuers and lists of principals change while the node runs: what is good counts at once, what is broken changes nothing."""
+"""Issuer keys and principals are reloaded at runtime. Valid changes apply immediately, and invalid
+ones are ignored.
+"""
 
 import asyncio
 import json

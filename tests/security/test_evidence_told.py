@@ -1,4 +1,4 @@
-"""`GET /v1/evidence`: each document is a file that convicts by itself, and an answer holds no more than fits."""
+"""`GET /v1/evidence` returns self-contained evidence files and limits the size of its response."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,6 @@
-"""What the rules saw of a payment, a fraud score too, is for the payer's bank. A customer's app that hands the payment in is not told."""
+"""AML findings, including fraud scores, go to the payer's bank but not to a customer app that
+submits the payment.
+"""
 
 from pathlib import Path
 

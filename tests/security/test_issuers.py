@@ -1,6 +1,8 @@
-"""What ordinary issuers publish and sign is taken; a key decides alone which algorithms it verifies.
+"""Keys and tokens from common identity providers are accepted, and the key alone determines the
+allowed algorithms.
 
-Odd signatures are made by rule from a genuine one, so no library is asked for the expected answer.
+Malformed signatures are derived from a valid one, so the expected results do not depend on a
+library.
 """
 
 import hashlib
@@ -60,7 +62,7 @@ def token(algorithm: str, more: dict[str, object] | None = None, **claims: objec
 
 
 def subject(bearer: str, *entries: object) -> str:
-    """Whom the node believes to speak."""
+    """Verify a token and return the name of its principal."""
     return (
         TokenVerifier(load_jwks(jwks(*(entries or ENTRIES))), "7", lambda: NOW_MS)
         .principal(bearer)
@@ -68,7 +70,7 @@ def subject(bearer: str, *entries: object) -> str:
     )
 
 
-# -- what is taken -----------------------------------------------------------------------------------------------
+# Accepted tokens and keys
 
 
 @pytest.mark.parametrize("algorithm", KEY_OF)
@@ -94,7 +96,9 @@ def test_times_may_have_fractions() -> None:
 
 
 def test_foreign_keys_in_a_set_are_passed_over() -> None:
-    """As Keycloak, Entra ID and others publish them: a key for encryption, other curves, types of later years."""
+    """Keycloak, Entra ID and others also publish encryption keys, other curves and newer key
+    types.
+    """
     foreign = [
         public(RSAKey.generate_key(2_048), kid="enc", use="enc", alg="RSA-OAEP"),
         public(ECKey.generate_key("P-384"), kid="p384"),
@@ -106,7 +110,7 @@ def test_foreign_keys_in_a_set_are_passed_over() -> None:
     assert set(load_jwks(jwks(*foreign, *ENTRIES))) == {"EC", "OKP", "RSA"}
 
 
-# -- the key decides ---------------------------------------------------------------------------------------------
+# The key determines the algorithm
 
 
 def test_no_key_verifies_another_algorithm_than_its_own() -> None:
@@ -141,7 +145,7 @@ def test_a_public_key_is_no_secret_of_an_hmac() -> None:
             subject(f"{text}.{part(mac)}")
 
 
-# -- odd signatures ----------------------------------------------------------------------------------------------
+# Malformed signatures
 
 
 def number(value: int) -> bytes:
@@ -187,7 +191,7 @@ def test_odd_signatures_are_refused(algorithm: str) -> None:
             verified_payload(f"{text}.{part(change(genuine))}", keys)
 
 
-# -- key sets that are refused -----------------------------------------------------------------------------------
+# Refused key sets
 
 
 @pytest.mark.parametrize(
@@ -221,7 +225,9 @@ def test_sixty_four_keys_are_taken() -> None:
 
 
 def test_an_rsa_key_has_a_least_size() -> None:
-    """A modulus of 2,047 bits is one below the bound; keys at the bound are taken in every test above."""
+    """A 2,047-bit modulus is just below the minimum. The tests above use keys of exactly the
+    minimum size.
+    """
     short = part((2**2_046 + 1).to_bytes(256, "big").lstrip(b"\x00"))
     with pytest.raises(ValueError, match="2048 to 8192 bits, not 2047"):
         load_jwks(jwks({"kty": "RSA", "kid": "r", "n": short, "e": "AQAB"}))

@@ -1,4 +1,4 @@
-"""Reads that a quorum confirms and leadership that is handed over, at the edge: who may, what is answered, what is logged."""
+"""Quorum reads and leadership transfer over HTTP: authorization, responses and logging."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -75,7 +75,7 @@ def test_an_observer_confirms_no_reads(tmp_path: Path) -> None:
         ("?to=0", 400, None),  # the node itself
         ("?to=77", 400, None),
         ("?to=-1", 400, None),
-        ("?to=%D9%A1", 400, None),  # a digit, but not one of ours
+        ("?to=%D9%A1", 400, None),  # a non-ASCII digit
         ("?to=" + "1" * 5_000, 400, None),
     ],
 )
@@ -120,12 +120,12 @@ def test_every_hand_over_is_logged_with_who_asked_and_what_came_of_it(stage: Sta
     ("scope", "bank", "query", "status"),
     [
         ("operate", None, "?level=2", 200),
-        ("submit", 1, "?level=2", 200),  # the governor's
-        ("submit", None, "?level=2", 200),  # any bank's
+        ("submit", 1, "?level=2", 200),  # the governor's token
+        ("submit", None, "?level=2", 200),  # a token for all banks
         ("submit", 2, "?level=2", 403),
         ("operate", None, "", 400),
         ("operate", None, "?level=999", 400),
-        ("operate", None, "?level=%D9%A2", 400),  # a digit, but not one of ours
+        ("operate", None, "?level=%D9%A2", 400),  # a non-ASCII digit
         ("operate", None, "?level=" + "2" * 5_000, 400),
     ],
 )

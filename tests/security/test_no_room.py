@@ -1,4 +1,6 @@
-"""A node that has no room says so of this request, and never that something was not taken which has settled."""
+"""An overloaded node refuses only the current request, and never reports a settled payment as not
+accepted.
+"""
 
 import json
 from collections.abc import Callable, Iterator
@@ -113,7 +115,9 @@ def test_a_request_that_no_quota_ever_lets_pass_is_refused_for_good_with_the_lim
 
 
 def test_the_binary_twin_takes_of_such_a_request_what_fits(stage: Stage) -> None:
-    """Released wallets send 500 at once whatever the quota is, and hand in again what was refused as QUOTA_SPENT."""
+    """Released wallets send batches of 500 regardless of the quota, and resubmit those refused with
+    QUOTA_SPENT.
+    """
     token, raws, rounds = stage.issuer.token("submit", 2), new(3 * QUOTA - 1), 0
     while raws:
         reply = stage.edge.post(msgpack.encode([1, 0, raws]), token, MSGPACK)
@@ -159,6 +163,6 @@ def test_each_batch_stands_once_for_whoever_asks_for_that(stage: Stage) -> None:
 
 
 def test_too_many_are_refused_whole_also_if_some_have_settled(stage: Stage) -> None:
-    """Else a client that hands in the same again would never hear of the limit."""
+    """Otherwise a client that resubmits the same batch would never learn of the limit."""
     over = stage.edge.submit(stage.issuer.token("submit", 2), stage.settled, *new(QUOTA))
     assert (over.status, over.document["transactions_max"]) == (413, QUOTA)

@@ -1,4 +1,4 @@
-"""What a real node answers is what its description says: every route, its good answers and its refusals."""
+"""A real node's success and error responses match its OpenAPI description on every route."""
 
 import json
 import re
@@ -26,7 +26,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
         yield network
 
 
-# -- a small reader of JSON Schema -------------------------------------------------------------------------------
+# A minimal JSON Schema validator
 
 KINDS = {
     "object": dict,
@@ -40,7 +40,9 @@ KINDS = {
 
 
 def faults(document: Document, schema: Document, value: Any, at: str = "$") -> Iterator[str]:
-    """Where `value` is not what `schema` says, by the words that our description uses; another word is a fault of this test."""
+    """Yield each mismatch between `value` and `schema`. Only the keywords in our description are
+    supported; any other fails the test.
+    """
     unknown = set(schema) - {
         "$ref", "anyOf", "type", "properties", "required", "additionalProperties", "items", "enum", "const",
         "pattern", "title", "description", "default", "format",
@@ -78,11 +80,13 @@ def faults(document: Document, schema: Document, value: Any, at: str = "$") -> I
                 yield f"{at}: has an unknown {name}"
 
 
-# -- the answers -------------------------------------------------------------------------------------------------
+# Responses
 
 
 def check(document: Document, method: str, path: str, reply: Reply) -> str:
-    """The answer stands in the description: its status, its content type, its shape, its code. Returns "operation status"."""
+    """Assert that the response's status, content type, shape and code are documented. Return
+    "operation status".
+    """
     template, item = next(
         (template, item)
         for template, item in document["paths"].items()
@@ -104,7 +108,7 @@ def check(document: Document, method: str, path: str, reply: Reply) -> str:
 
 
 def questions(network: RealNetwork) -> Iterator[tuple[str, str]]:
-    """(principal, path): every GET route with good questions and with bad ones."""
+    """Yield (principal, path) pairs with valid and invalid requests for every GET route."""
     settled = TRANSACTION.decode(network.issue(1_000_000))
     issuer, payer = network.root(1).hex(), network.root(2).hex()
     place, nothing = f"{issuer}/{settled.id.hex()}", f"{payer}/{'ee' * 32}"
@@ -143,7 +147,7 @@ def check_reading(network: RealNetwork, edge: Edge) -> set[str]:
     for who, path in questions(network):
         reply = edge.call("GET", path, token=network.token(who) if who else None)
         if reply.status == 404 and reply.document["detail"] == "There is no such path.":
-            continue  # an observer has fewer
+            continue  # an observer has fewer routes
         seen.add(check(document, "GET", path, reply))
     served = {op["operationId"] for item in document["paths"].values() for op in item.values()}
     good_ones = {each.removesuffix(" 200") for each in seen if each.endswith(" 200")}

@@ -1,4 +1,6 @@
-"""Payments that wait, over HTTP: the payee's bank hears of them once they have settled, and the payer finds them in every list."""
+"""Held payments over HTTP are visible to the payee's bank only after they settle, and to the payer
+in every list.
+"""
 
 import json
 from collections.abc import Iterator
@@ -41,7 +43,7 @@ def test_a_payees_bank_hears_the_same_of_a_payment_that_waits_as_of_none(
 
 
 def test_a_payment_that_ended_later_is_among_the_used_ids(stage: Stage) -> None:
-    """Its bytes stand in another block, so its receipt is asked for alone."""
+    """Its body is in an earlier block, so its receipt is fetched separately."""
     ledger = stage.node.ledger
     ledger.said, ledger.waited = SETTLED, 1
     ids = [TRANSACTION.decode(raw).id.hex() for raw in (stage.settled, ledger.raws[-1])]

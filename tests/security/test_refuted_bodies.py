@@ -20,7 +20,7 @@ AT_ONCE = bounds.READING_BYTES_PER_PRINCIPAL_MAX // LARGEST
 
 @pytest.fixture
 def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    monkeypatch.setattr(bounds, "BODY_READ_S", 600.0)  # no body ends for want of time
+    monkeypatch.setattr(bounds, "BODY_READ_S", 600.0)  # no body read times out
     with Stage(tmp_path) as stage:
         yield stage
 
@@ -28,7 +28,7 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
 def begin(
     stage: Stage, token: str, framing: str = f"Content-Length: {LARGEST}", kind: str = JSON
 ) -> ssl.SSLSocket:
-    """A submission whose body begins and does not go on."""
+    """Start a submission and leave its body incomplete."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -43,7 +43,9 @@ def begin(
 
 
 def answers(opened: list[ssl.SSLSocket]) -> list[bytes]:
-    """Return how the answers begin that have come by now, and take their connections from the list."""
+    """Return the start of each response received so far, and remove those connections from the
+    list.
+    """
     found = []
     for connection in opened[:]:
         connection.setblocking(False)
@@ -61,7 +63,8 @@ def test_bodies_under_way_have_a_bound_for_each_principal(member: Stage, framing
     opened = [begin(member, greedy, framing) for _ in range(AT_ONCE + 1)]
     while not (refused := answers(opened)):
         threading.Event().wait(0.001)
-    # Another principal is served meanwhile, and the greedy one again once the node has noticed that its bodies are gone.
+    # Another principal is still served. The greedy one is served again once the node sees its
+    # connections close.
     assert member.edge.submit(fair, transfer_of(OTHER, OWN, 5)).status == 200
     assert refused + answers(opened) == [b"HTTP/1.1 429"], "the others are read on"
     for connection in opened:
@@ -72,7 +75,9 @@ def test_bodies_under_way_have_a_bound_for_each_principal(member: Stage, framing
 
 
 def test_bodies_that_wait_for_their_answer_count_as_well(member: Stage) -> None:
-    """While nothing becomes final every submission waits for up to a minute, and its body with it."""
+    """While nothing becomes final, each submission waits for up to a minute and keeps its body in
+    memory.
+    """
     member.node.hold = threading.Event()
     greedy = member.issuer.token("submit", 2, sub="greedy")
     body = json.dumps({"transactions": [member.settled.hex()]}).encode().ljust(LARGEST)

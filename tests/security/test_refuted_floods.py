@@ -1,4 +1,6 @@
-"""A hostile member or observer that makes an honest node work, wait or forget more than its own frames cost it."""
+"""A malicious validator or observer cannot cause disproportionate work, delay or eviction at an
+honest node.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -40,7 +42,7 @@ def garbage(number: int, count: int) -> tuple[bytes, ...]:
     return tuple(b"%d/%d" % (number, index) for index in range(count))
 
 
-# -- bodies ------------------------------------------------------------------------------------------------------------
+# Transaction bodies
 
 
 def test_bodies_that_wait_for_their_check_count_against_the_members_bound(lab: Lab) -> None:
@@ -70,11 +72,11 @@ def test_a_member_that_hands_on_bad_bodies_is_blamed_for_each_batch(lab: Lab) ->
     assert [event.facts["peer"] for event in blamed] == [HOSTILE] * 3
 
 
-# -- questions ---------------------------------------------------------------------------------------------------------
+# Requests
 
 
 def answers_to(lab: Lab, peer: int, questions: int) -> int:
-    """How many of so many questions, asked in one breath, member 0 answers."""
+    """Send a burst of block requests to validator 0 and return how many it answers."""
     lab.sent.clear()
     frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlocksRequest(1)))
     for _ in range(questions):
@@ -84,7 +86,7 @@ def answers_to(lab: Lab, peer: int, questions: int) -> int:
 
 @pytest.mark.parametrize("peer", [HOSTILE, OBSERVER])
 def test_questions_of_a_few_bytes_do_not_buy_answers_without_end(lab: Lab, peer: int) -> None:
-    # The smallest answer counts for 4 ms.
+    # The smallest response is charged as 4 ms.
     assert answers_to(lab, peer, 4_096) == AHEAD_MS // 4 + 1
     assert lab.box(0).notes("peer-asks-too-much")
     assert answers_to(lab, 2, 1) == 1, "the others are served as before"
@@ -93,7 +95,9 @@ def test_questions_of_a_few_bytes_do_not_buy_answers_without_end(lab: Lab, peer:
 
 
 def bodies_given(lab: Lab, peer: int, ids: tuple[BodyId, ...], questions: int) -> list[int]:
-    """How many bodies each answer of member 0 has, to so many questions in one breath."""
+    """Send a burst of body requests to validator 0 and return the number of bodies in each
+    response.
+    """
     lab.sent.clear()
     for _ in range(questions):
         lab.say_bodies(peer, 0, BodiesRequest(ids))
@@ -101,18 +105,20 @@ def bodies_given(lab: Lab, peer: int, ids: tuple[BodyId, ...], questions: int) -
 
 
 def test_a_question_for_bodies_does_not_buy_four_megabytes_without_end(lab: Lab) -> None:
-    """16 kB that name one large transaction 512 times, two thousand times a second."""
+    """The attack is a 16 kB request that names one large transaction 512 times, sent 2,000 times
+    per second.
+    """
     lab.cut = {(one, other) for one in range(4) for other in range(4)}
     raw = lab.pay()
     lab.submit(0, raw, wait=Wait.RECEIVED)
     assert bodies_given(lab, HOSTILE, (body_id(raw),) * 512, 1) == [1], "each is given once"
     given = bodies_given(lab, HOSTILE, (body_id(raw),), 4_096)
-    assert len(given) == AHEAD_MS  # each counts for a millisecond, and one was asked before
+    assert len(given) == AHEAD_MS  # 1 ms each, and one was requested earlier
     assert lab.box(0).notes("peer-asks-too-much")
     assert bodies_given(lab, 2, (body_id(raw),), 1) == [1], "the others are served as before"
 
 
-# -- answers that nobody asked for -------------------------------------------------------------------------------------
+# Unsolicited responses
 
 
 def test_blocks_that_nobody_asked_for_are_not_looked_at(lab: Lab) -> None:
@@ -137,11 +143,11 @@ def test_an_observer_is_not_kept_from_asking_by_a_member_that_talks_without_end(
     assert asked >= 4
 
 
-# -- blocks of views gone by -------------------------------------------------------------------------------------------
+# Blocks from past views
 
 
 def old_proposals(lab: Lab, count: int) -> list[Proposal]:
-    """Blocks far ahead, as the leader of a view gone by may still name them."""
+    """Return proposals for far-ahead blocks, as the leader of a past view could still send them."""
     record = lab.core(1).ledger.block(1)
     assert record is not None
     made = []
@@ -153,7 +159,9 @@ def old_proposals(lab: Lab, count: int) -> list[Proposal]:
 
 
 def test_a_leader_of_old_cannot_fill_the_room_for_blocks_that_are_voted_for(lab: Lab) -> None:
-    """What is voted for stays on disk until it is final: whoever holds its certificate may ask for it."""
+    """A block that was voted for stays on disk until it is final, because any holder of its
+    certificate may request it.
+    """
     lab.crash(0)
     lab.say_bodies(HOSTILE, 1, Forward((lab.pay(),)))
     lab.pass_time(10_000)

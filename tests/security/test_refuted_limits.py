@@ -1,4 +1,6 @@
-"""What strangers could use up by merely connecting: files that the database needs, and connections that say nothing."""
+"""Unauthenticated clients cannot use idle connections to exhaust connection slots or the database's
+file descriptors.
+"""
 
 import asyncio
 import resource

@@ -1,4 +1,6 @@
-"""Nested brackets from a lying node or in a stranger's key file are refused before a decoder follows them down the C stack."""
+"""Deeply nested JSON from a malicious node or key file is refused before it can overflow the
+decoder's C stack.
+"""
 
 import subprocess
 import sys
@@ -71,7 +73,7 @@ def test_opening_a_keystore_leaves_the_recursion_limit_as_it_was() -> None:
 
 @pytest.mark.parametrize(("openings", "taken"), [(OPENINGS_MAX, True), (OPENINGS_MAX + 1, False)])
 def test_the_brackets_of_an_answer_have_a_bound(openings: int, taken: bool) -> None:
-    # One brace of the object, one bracket of `results`, the rest in a field that this release does not know.
+    # One opening for the object, one for `results`, and the rest in an unknown field.
     more = msgspec.json.encode([[] for _ in range(openings - 3)])
     answer = _answer(b'{"results":[],"news":' + more + b"}")
     if taken:

@@ -1,4 +1,4 @@
-"""What a third bank learns of a payment between two others: nothing, whichever way it asks."""
+"""A third bank learns nothing about a payment between two other banks, through any route."""
 
 from collections.abc import Iterator
 
@@ -31,7 +31,7 @@ def test_a_question_about_another_digest_does_not_name_a_strangers_one(
 
 @pytest.mark.parametrize("route", ["receipts", "transactions"])
 def test_a_third_bank_does_not_learn_whether_an_id_is_in_use(member: Stage, route: str) -> None:
-    """Ids may be references that are easily guessed: an invoice's number, a month's salary."""
+    """Ids may be easy to guess, such as an invoice number or a salary month."""
 
     def answer(id_: bytes, participant: int) -> tuple[int, bytes]:
         token = member.issuer.token("read:own", participant)

@@ -1,4 +1,6 @@
-"""An answer that its client does not read stays in the node's memory: neither for ever, nor as many as it likes."""
+"""Responses that a client does not read stay in the node's memory, so their number and lifetime are
+limited.
+"""
 
 import threading
 import time
@@ -15,7 +17,7 @@ from tallystick.server import bounds
 from tests.security.stage import FakeLedger, Stage
 
 LARGE = 16 * 1024 * 1024
-"""More than the kernel keeps of one connection."""
+"""Larger than the kernel's buffers for one connection."""
 
 
 class Talkative(FakeLedger):
@@ -34,7 +36,7 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
 def ask(
     stage: Stage, subject: str, path: str = "/v1/history/links?from=1", scope: str = "read:own"
 ) -> SSLSocket:
-    """A question whose answer begins to come, and is not read on."""
+    """Send a request, wait for the response to start, and stop reading."""
     connection = stage.edge.connect()
     token = stage.issuer.token(scope, 2, sub=subject)
     head = f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
@@ -79,7 +81,9 @@ def test_a_backup_that_nobody_reads_on_lets_the_next_one_begin(
     go_on = threading.Event()
 
     def ledger_rows() -> Iterator[list[tuple[bytes, bytes]]]:
-        """The time to read begins only when the test has seen that this backup is under way."""
+        """Delay the rest of the backup, and so its read timeout, until the test has seen it
+        start.
+        """
         yield [(b"A", b"")]
         go_on.wait(120)
         yield from rows

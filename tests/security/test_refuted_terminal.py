@@ -1,4 +1,6 @@
-"""Words of a node reach the terminal as words: they neither steer it, nor stop the command, nor pass for our own."""
+"""Text from a node is printed literally. It cannot control the terminal, crash the command, or pose
+as CLI output.
+"""
 
 import pytest
 import typer

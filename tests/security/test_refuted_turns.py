@@ -1,4 +1,6 @@
-"""Receipts of old payments cost a node milliseconds each: who asks for thousands does not keep it from voting meanwhile."""
+"""Each old receipt takes milliseconds to build, but a request for thousands does not stop the node
+from voting.
+"""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -18,7 +20,9 @@ BLOCKS = 20
 
 
 class OldBlocks(FakeLedger):
-    """One payment in each block, and no block's trees in memory. It notes whether the loop did anything else between two."""
+    """A ledger with one payment per block and no cached trees. Records whether the event loop ran
+    between blocks.
+    """
 
     between: tuple[bool, ...] = ()
     _elsewhere = True
@@ -73,11 +77,15 @@ def test_between_two_old_blocks_of_one_answer_the_node_gets_its_turn(
 def test_receipts_of_one_answer_have_a_bound_in_bytes(
     member: Stage, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After many changes of members each may have a megabyte, and a request may ask for two thousand."""
+    """After many validator set changes a receipt can reach 1 MB, and a request may ask for 2,000 of
+    them.
+    """
     raws, token = member.node.ledger.raws, member.issuer.token("submit", 2)
 
     def receipts() -> tuple[int, int]:
-        """(results that are final, receipts or bundles beside them)."""
+        """Return the number of final results and the number of receipts or bundles sent with
+        them.
+        """
         if kind == MSGPACK:
             reply = member.edge.post(msgspec.msgpack.encode((3, 100, raws)), token, kind)
             rows, bundles = msgspec.msgpack.decode(reply.body)

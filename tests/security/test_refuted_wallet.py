@@ -1,4 +1,6 @@
-"""A node that lies to its client with genuine evidence about something else, or hides behind what the wallet ignores."""
+"""The wallet is not misled by a node that sends valid evidence about something else or exploits
+ignored fields.
+"""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -32,14 +34,16 @@ from tests.unit.wallet.test_client import HASTE, World, decode_unsigned
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[World]:
-    with without_pauses():  # its wallets give a node a fifth of a second
+    with without_pauses():  # these wallets have a 0.2 s timeout
         made = World(small_network(), tmp_path)
         yield made
         await made.stop()
 
 
 def _copied_by_a_stranger(world: World, raw: bytes) -> bytes:
-    """The same digest under another key: what a hostile member may order to confuse the payer."""
+    """Return the same transaction signed by another key, as a malicious validator could order it to
+    confuse the payer.
+    """
     stranger = world.network.signers[2]
     transaction = decode(raw)
     signature = stranger.sign(world.network.digester.digest(transaction))
@@ -57,7 +61,8 @@ async def test_a_strangers_rejected_copy_does_not_answer_for_the_id(
     copy = _copied_by_a_stranger(world, world.asked[0])
     world.ledger.order([copy], RejectReason.WRONG_KEYS)
     digest = mine.reference.digest if by_digest else None
-    # Believed, it would say that nothing was paid; the payer's own bytes may still settle.
+    # Trusting this receipt would report the payment as unpaid, while the payer's own transaction
+    # may still settle.
     with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1", digest)
 
@@ -68,7 +73,7 @@ async def test_a_later_repeat_does_not_answer_for_the_one_that_took_the_id(world
     world.ledger.order([world.asked[0]], RejectReason.ID_TAKEN)
     with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1")
-    # Of that very digest it is the outcome.
+    # It is the correct outcome for that specific digest.
     own = await wallet.resolve(wallet.account, "INV-1", repeat.reference.digest)
     assert isinstance(own, Rejected)
 
@@ -93,7 +98,7 @@ async def test_a_payment_that_still_waits_is_pending_though_the_node_names_no_bo
     async def waiting(node: FakeNode, request: web.Request) -> web.Response:
         if "receipts" in request.path:
             return problem(RejectReason.NOT_FOUND)
-        # Word for word what a node answers while the transaction waits.
+        # The exact response of a real node while the transaction is pending.
         names = request.match_info
         answer = {"account": names["account"], "id": names["id"], "state": "received"}
         nulls = ("digest", "body_id", "status", "reason", "height", "index", "opened")
@@ -107,7 +112,7 @@ async def test_a_payment_that_still_waits_is_pending_though_the_node_names_no_bo
 
 
 def _with_two_addresses(world: World, wallet: Wallet) -> Wallet:
-    """The same wallet for a network file that lists its first member twice."""
+    """Return a copy of the wallet whose network file lists the first validator twice."""
     first, *others = wallet.network.endpoints
     twice = (first, msgspec.structs.replace(first, name="again"), *others)
     file = NetworkFile("small", world.network.genesis, twice)
@@ -149,7 +154,9 @@ async def test_a_member_with_two_addresses_does_not_prove_alone_that_a_payment_e
 
 
 def _behind(refusal: RejectReason, times: int = 1) -> Manner:
-    """An honest node that has not seen the last blocks yet: it refuses what they allow, and settles it later."""
+    """Return the behaviour of an honest but lagging node, which refuses a valid transaction and
+    settles it later.
+    """
     asked = 0
 
     def manner(node: FakeNode, raws: list[bytes]) -> Any:
@@ -164,7 +171,9 @@ def _behind(refusal: RejectReason, times: int = 1) -> Manner:
 async def test_nodes_that_do_not_know_an_accounts_new_keys_yet_do_not_say_that_nothing_was_paid(
     world: World, reason: RejectReason
 ) -> None:
-    """The first node may have it. Told that nothing was accepted, the payer would pay again under another id."""
+    """The first node may have the transaction. If told that it was not accepted, the payer would
+    pay again with a new id.
+    """
     wallet = await world.start(silent, _behind(reason), _behind(reason))
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
     assert len(set(world.asked)) == 1
@@ -173,7 +182,7 @@ async def test_nodes_that_do_not_know_an_accounts_new_keys_yet_do_not_say_that_n
 async def test_one_liar_and_one_that_is_behind_do_not_say_together_that_nothing_was_paid(
     world: World,
 ) -> None:
-    """Only the liar says what the bytes alone would decide."""
+    """Only the malicious node gives a reason that is independent of ledger state."""
     liar = refusing(RejectReason.BAD_SIGNATURE)
     wallet = await world.start(silent, liar, _behind(RejectReason.WRONG_KEYS, times=2), silent)
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)

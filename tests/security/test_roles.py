@@ -144,7 +144,9 @@ def test_the_receiver_of_a_payment_reads_its_receipt_too_and_a_third_bank_does_n
 def test_an_app_that_pays_for_one_account_reads_its_own_payments_and_no_more(
     member: Stage, path: str
 ) -> None:
-    """It heard these receipts when it paid. Whoever is told "forbidden" after a lost answer pays again."""
+    """The app already received these receipts when it paid. If it got a 403 after a lost response,
+    it would pay again.
+    """
     settled, foreign = TRANSACTION.decode(member.settled), TRANSACTION.decode(member.foreign)
     mine, theirs = (
         path.format(OWN.hex(), settled.id.hex()),
@@ -162,8 +164,8 @@ def test_an_app_that_pays_for_one_account_reads_its_own_payments_and_no_more(
     assert ask_as(app, OWN, 2, path.format(OWN.hex(), "00" * 32)) == (404, "NOT_FOUND")
     for other in (theirs, unused):
         assert ask_as(app, OWN, 2, other) == (403, "FOREIGN_ACCOUNT")
-    assert ask_as(app, OTHER, 3, mine) == (200, None)  # the payee's
-    assert ask_as(app, THIRD, 2, mine) == (403, "FOREIGN_ACCOUNT")  # the payer's neighbour
+    assert ask_as(app, OTHER, 3, mine) == (200, None)  # the payee's token
+    assert ask_as(app, THIRD, 2, mine) == (403, "FOREIGN_ACCOUNT")  # same bank as the payer
     assert ask_as("read:accounts", OWN, 2, mine) == (403, "FORBIDDEN")
 
 

@@ -1,4 +1,6 @@
-"""An operator who searches a node's log for a customer's request finds what became of it, on one line that nobody can forge."""
+"""Searching a node's log for a request id finds the outcome on a single line that clients cannot
+forge.
+"""
 
 import io
 import json
@@ -21,7 +23,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
 
 @pytest.fixture
 def log() -> Iterator[io.StringIO]:
-    """What a node writes."""
+    """The node's captured log output."""
     root = logging.getLogger()
     kept = root.handlers[:], root.level
     stream = io.StringIO()
@@ -42,7 +44,7 @@ def submit(stage: Stage, request_id: str, *raws: bytes, token: str = "") -> None
 
 
 def told(log: io.StringIO, request_id: str) -> list[dict[str, Any]]:
-    """What a search for the id finds; every line is one JSON object."""
+    """Parse each log line as JSON and return those with this request id."""
     lines = [json.loads(line) for line in log.getvalue().splitlines()]
     return [line for line in lines if line.get("request_id") == request_id]
 

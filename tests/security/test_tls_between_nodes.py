@@ -1,4 +1,6 @@
-"""Real TLS on loopback: who may connect to a node, what a connection survives, and what ends it."""
+"""Peer connections over real TLS on loopback: who may connect, what a connection survives, and what
+closes it.
+"""
 
 import asyncio
 import socket
@@ -42,7 +44,7 @@ Message = ClientWebSocketResponse[bool]
 
 @dataclass
 class Ears:
-    """A sink that remembers, and lets a test wait for what it wants to hear."""
+    """A sink that records events and lets a test wait for them."""
 
     up: list[NodeId] = field(default_factory=list)
     down: list[NodeId] = field(default_factory=list)
@@ -69,14 +71,14 @@ class Ears:
 
 
 async def eventually(fulfilled: Callable[[], bool]) -> None:
-    """For what no sink hears: look again at every turn of the loop."""
+    """Poll until the condition holds. For state changes that no sink reports."""
     async with asyncio.timeout(120):
         while not fulfilled():
             await asyncio.sleep(0.001)
 
 
 class Stage:
-    """Identities of a few nodes in one folder, and the nodes that run."""
+    """The identities of several nodes in one directory, and the running nodes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -120,14 +122,16 @@ class Stage:
         return links, ears
 
     def at(self, node: int, port: int) -> None:
-        """From now on the others know where this node listens."""
+        """Set the port at which the other nodes reach this node from now on."""
         peer = self.peers[NodeId(node)]
         self.peers[NodeId(node)] = replace(peer, host="127.0.0.1", port=port)
 
     async def raw(
         self, node: int, target: int, change: Callable[[ssl.SSLContext], object] = lambda _: None
     ) -> tuple[ClientSession, Awaitable[Message]]:
-        """A dial by hand, with `node`'s certificate, so that a test may say what no `Links` says."""
+        """Connect manually with `node`'s certificate, so that a test can send what `Links` never
+        would.
+        """
         context = dialing_context(self.identity(node), [self.peers[NodeId(target)].certificate_pem])
         change(context)
         session = ClientSession(connector=TCPConnector(ssl=context))
@@ -149,7 +153,7 @@ async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
 
 
 async def _refused(stage: Stage, session: ClientSession, dial: Awaitable[Message]) -> None:
-    """The dial itself fails, or the socket ends before a single frame of ours is heard."""
+    """Assert that the connection fails, or closes before any of our frames is delivered."""
     try:
         socket = await dial
         await socket.send_bytes(pack_many([hello_frame(stage.hello(1))]))
@@ -162,7 +166,7 @@ async def _refused(stage: Stage, session: ClientSession, dial: Awaitable[Message
 
 
 async def _said(socket: Message) -> list[bytes]:
-    """The frames of the next message; empty when the connection is over."""
+    """Return the frames of the next message, or an empty list if the connection has closed."""
     message = await socket.receive(timeout=120)
     return list(unpack_many(message.data)) if message.type is WSMsgType.BINARY else []
 
@@ -269,7 +273,7 @@ async def test_whoever_answers_with_another_nodes_key_is_not_talked_to(stage: St
     for node in (1, 2, 3):
         stage.identity(node)
     impostor, impostor_ears = await stage.start(3, (1,))
-    stage.at(2, impostor.port)  # node 1 dials node 2 and reaches node 3, whose key it also trusts
+    stage.at(2, impostor.port)  # node 1 dials node 2 but reaches node 3, whose key it also trusts
     stage.peers[NodeId(3)] = replace(stage.peers[NodeId(3)], host="")
     low, ears = await stage.start(1, (2, 3))
     await eventually(lambda: low.counters.refused > 0)
@@ -280,7 +284,7 @@ async def test_the_higher_member_does_not_dial_and_may_not(stage: Stage) -> None
     _, low_ears = await stage.start(1, (2,))
     high, _ = await stage.start(
         2, (1,)
-    )  # it knows where node 1 listens; node 1 was not told of its port
+    )  # it knows node 1's port, but node 1 does not know its port
     await _refused(stage, *await stage.raw(2, 1))
     assert (high.counters.dials, low_ears.up) == (0, [])
 
@@ -342,7 +346,9 @@ async def _greeted(stage: Stage, node: int, target: int) -> tuple[ClientSession,
 
 
 async def _open_to_its_peer(stage: Stage) -> None:
-    """Node 2 listens and greets node 1: whoever was turned away just now was turned away for what he is."""
+    """Check that node 2 still accepts node 1, which shows that the previous refusal was specific to
+    that client.
+    """
     session, _ = await _greeted(stage, 1, 2)
     await session.close()
 
@@ -433,7 +439,7 @@ async def test_an_observer_dials_out_and_talks_on_the_catch_up_channel_alone(sta
     observer.send(NodeId(1), question, promise=False)
     await member_ears.until(lambda: member_ears.frames == [(OBSERVER, question)])
     assert member.peers_up == (OBSERVER,)
-    assert member_ears.up == []  # nobody waits for an observer
+    assert member_ears.up == []  # observers are not reported to the sink
     member.send(None, pack(Channel.CONSENSUS, b"vote"), promise=True)
     member.send(OBSERVER, pack(Channel.CATCH_UP, b"here"), promise=False)
     await ears.until(lambda: ears.frames == [(1, pack(Channel.CATCH_UP, b"here"))])
@@ -532,7 +538,7 @@ async def test_a_new_peer_is_taken_over_while_the_others_stay_connected(stage: S
 async def test_a_peer_that_has_moved_is_dialled_where_it_is_now(stage: Stage) -> None:
     for node in (1, 2):
         stage.identity(node)
-    stage.at(2, 1)  # nobody listens there
+    stage.at(2, 1)  # nothing listens on this port
     links, ears = await stage.start(1, (2,))
     await eventually(lambda: links.counters.dials > 0)
     await stage.start(2, (1,))
@@ -614,7 +620,7 @@ def test_a_key_is_private_and_never_overwritten(tmp_path: Path) -> None:
 
 
 def _renewed(files: Identity) -> bytes:
-    """Another certificate for the same key."""
+    """Return a new certificate for the same key."""
     old = x509.load_pem_x509_certificate(files.certificate.read_bytes())
     key = load_pem_private_key(files.key.read_bytes(), None)
     made = x509.CertificateBuilder().subject_name(old.subject).issuer_name(old.issuer)
@@ -646,7 +652,7 @@ async def test_why_a_peer_refuses_us_is_logged_once(
 
 @pytest.mark.parametrize("renews_first", [False, True])
 async def test_a_certificate_is_renewed_without_a_gap(stage: Stage, renews_first: bool) -> None:
-    """The peers' file holds the old and the new one for a while."""
+    """During renewal, the peers' file contains both the old and the new certificate."""
     files = stage.identity(1)
     old, new = files.certificate.read_bytes(), _renewed(files)
     files.certificate.write_bytes(old + new)

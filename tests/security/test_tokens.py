@@ -1,4 +1,4 @@
-"""Tokens that must not be believed, each for its own reason, at the edge and in the verifier."""
+"""Each kind of invalid token is refused, both by the HTTP API and by the verifier."""
 
 import hashlib
 import hmac
@@ -32,7 +32,7 @@ def claims(**changes: object) -> dict[str, object]:
 
 
 def signed(key: ECKey, header: dict[str, object]) -> str:
-    """A token with a genuine signature of `key`, whatever its header says."""
+    """Return a token validly signed by `key`, regardless of what its header claims."""
     text = f"{part(header)}.{part(claims())}"
     return f"{text}.{part(jws.JWSRegistry.algorithms['ES256'].sign(text.encode(), key))}"
 
@@ -55,7 +55,7 @@ STRANGER = ECKey.generate_key("P-256")
 
 
 def signed_by_stranger(**header: object) -> str:
-    """By a key that the issuer does not have, under the name of one that he has."""
+    """Return a token signed by an unknown key but labelled with one of the issuer's key ids."""
     return signed(STRANGER, {"alg": "ES256", "kid": "p"} | header)
 
 
@@ -64,7 +64,9 @@ def good() -> str:
 
 
 def with_stray_bits() -> str:
-    """The last character of the signature carries bits beyond the last byte: another spelling of the same bytes."""
+    """Return a token whose signature has non-zero padding bits, a non-canonical encoding of the
+    same bytes.
+    """
     alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
     token = good()
     return token[:-1] + alphabet[alphabet.index(token[-1]) ^ 1]

@@ -1,4 +1,6 @@
-"""Who follows the ledger waits at the node for the next block, and costs it nothing until it is there."""
+"""Clients can long-poll a node for the next block, which costs the node no work until the block
+arrives.
+"""
 
 import time
 from collections.abc import Iterator
@@ -22,7 +24,7 @@ PATH = f"/v1/blocks?from=2&wait_ms={bounds.BLOCK_WAIT_MS_MAX}"
 
 
 class Waiting(Stage):
-    """A server whose next block comes when a test says so."""
+    """A server whose next block arrives when the test triggers it."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -31,12 +33,12 @@ class Waiting(Stage):
         self.server = ApiServer(self.app, self.context)
 
     def block(self, height: int) -> None:
-        """A block becomes final."""
+        """Make the block at `height` final and wake the waiting requests."""
         self.node.ledger.height = height
         self._loop.call_soon_threadsafe(self.arrivals.wake)
 
     def asked(self, threads: ThreadPoolExecutor, count: int = 1) -> "list[Future[Reply]]":
-        """So many clients, all of whom wait."""
+        """Start `count` long-poll requests and return once all of them are waiting."""
         token = self.issuer.token("read:all")
         futures = [threads.submit(self.edge.call, "GET", PATH, token=token) for _ in range(count)]
         while len(self.app[WAITING]) < count:
@@ -53,7 +55,7 @@ def stage(tmp_path: Path) -> Iterator[Waiting]:
 def test_all_who_wait_are_woken_by_the_block_that_they_wait_for(stage: Waiting) -> None:
     with ThreadPoolExecutor(5) as threads:
         futures = stage.asked(threads, 5)
-        stage.block(1)  # an older one wakes them, and they go on waiting
+        stage.block(1)  # an older block wakes them, but they keep waiting
         stage.block(2)
         replies = [future.result() for future in futures]
     assert [reply.status for reply in replies] == [200] * 5

@@ -1,4 +1,6 @@
-"""A plain field says what became of a payment: no client has to dig in receipts to see that it was rejected, or waits."""
+"""Responses have plain status fields, so clients need not parse receipts to see that a payment was
+rejected or held.
+"""
 
 from collections.abc import Iterator
 
@@ -19,7 +21,7 @@ TOLD = {
     (Status.QUEUED, False, NO_MONEY.number): ("waiting", "queued", "INSUFFICIENT_FUNDS"),
     (Status.HELD, False, RejectReason.ROLLING_TOTAL.number): ("waiting", "held", "ROLLING_TOTAL"),
 }  # fmt: skip
-"""What the receipt says → state, status and reason of the answer."""
+"""Maps a receipt's outcome to the state, status and reason in the response."""
 
 
 @pytest.fixture(scope="module")

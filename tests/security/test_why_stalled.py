@@ -1,4 +1,6 @@
-"""One answer to "why does nothing settle": through the door that operators use, and honest about not being ready."""
+"""The operator API explains why nothing is settling, and reports correctly when the node is not
+ready.
+"""
 
 from dataclasses import replace
 from pathlib import Path
@@ -99,7 +101,7 @@ def test_a_node_that_is_behind_says_so_before_its_newest_block_is_old(
 
 
 def test_a_node_that_does_not_vote_is_not_ready_however_many_members_it_sees(stage: Stage) -> None:
-    """Put out, or a spare that waits: it follows, and refuses every transaction."""
+    """A removed validator or an inactive spare follows the ledger but refuses every transaction."""
     stage.node.status_now = replace(
         stage.node.status_now, node=501, peers_up=tuple(map(NodeId, range(4)))
     )

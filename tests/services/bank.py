@@ -1,4 +1,6 @@
-"""A bank that pays while it uses the books in every way, for tests that take something away from them meanwhile."""
+"""A simulated bank that pays and uses every feature of the books service, for fault injection
+tests.
+"""
 
 import asyncio
 import json
@@ -16,27 +18,28 @@ from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 
 QUIET_S = 60.0
-"""Within which everything is as it was before."""
+"""The time allowed for full recovery."""
 
 
 @dataclass
 class Bank:
-    """Pays, and uses the books all the while: notes a reference for each payment, asks for what it has just done, hears its stream and a
-    webhook."""
+    """Pays continuously, uploads a reference for each payment, reads its own writes, and consumes a
+    stream and a webhook.
+    """
 
     network: RunningNetwork
     certificate: ssl.SSLContext
-    """Of its own server, which hears webhooks."""
+    """The TLS context of the bank's webhook server."""
     paid: dict[str, int] = field(default_factory=dict)
-    """Id → height, in the order of the ledger."""
+    """Maps each payment id to its height, in ledger order."""
     confirmed: set[str] = field(default_factory=set)
-    """Ids whose references the books have said to keep."""
+    """Ids whose references the books service has acknowledged."""
     heard: list[str] = field(default_factory=list)
-    """Ids from the stream."""
+    """Ids received from the stream."""
     told: list[str] = field(default_factory=list)
-    """Ids from the webhook."""
+    """Ids received by the webhook."""
     older: list[tuple[int, int]] = field(default_factory=list)
-    """(height that was named, height of the answer) of answers that are older than they may be."""
+    """(requested height, response height) for each response that was too stale."""
     stopping: bool = False
 
     async def live(self) -> None:
@@ -69,7 +72,7 @@ class Bank:
                 self.paid[outcome.reference.id.hex()] = outcome.receipt.block.header.height
 
     async def _note(self, books: aiohttp.ClientSession, paying: asyncio.Task[None]) -> None:
-        """Until the last one is confirmed, however often the books say 503."""
+        """Upload references until all are acknowledged, retrying after every 503."""
         account = self.network.account("bank-a").hex()
         while not paying.done() or self.paid.keys() - self.confirmed:
             await asyncio.sleep(0.05)
@@ -93,7 +96,7 @@ class Bank:
             await asyncio.sleep(0.05)
 
     async def _listen(self, books: aiohttp.ClientSession) -> None:
-        """One connection for the whole time."""
+        """Consume the stream over a single connection for the whole test."""
         async with books.get("/v1/stream?from=0") as answer:
             async for line in answer.content:
                 if line.startswith(b"data: ") and (event := json.loads(line[6:])):
@@ -101,7 +104,7 @@ class Bank:
 
     @asynccontextmanager
     async def _hooked(self) -> AsyncIterator[str]:
-        """Its server runs; the address for webhooks."""
+        """Run the webhook server and yield its address."""
         app = web.Application()
         app.router.add_post("/paid", self._hear)
         runner = web.AppRunner(app)

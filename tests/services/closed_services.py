@@ -1,8 +1,9 @@
-"""Starts an observer, the books, the web3 server and the fraud service as services of this machine, each under its unit's restrictions, and asks them.
+"""Starts the observer, books, web3 and fraud services under their systemd units' restrictions, and
+queries them.
 
     python closed_services.py CLONE
 
-For `test_installing.py`, which sees to it that nothing of this stays.
+`test_installing.py` runs this script and ensures that it leaves nothing behind.
 """
 
 import json
@@ -33,7 +34,9 @@ def run(*words: object) -> str:
 
 
 def shared_folder(network: LocalNetwork) -> Path:
-    """What a network's operator gives to clients: network.json, genesis, and certificates in one folder that everybody may read."""
+    """Create a world-readable directory with the client files: network.json, genesis and
+    certificates.
+    """
     folder = ETC / "network"
     folder.mkdir(parents=True)
     document = network.document
@@ -48,7 +51,7 @@ def shared_folder(network: LocalNetwork) -> Path:
 
 
 def observer(network: LocalNetwork) -> None:
-    """One more observer, whom the members let in."""
+    """Add another observer and have the validators admit it."""
     config = network.folder_of("bank-a") / "node.toml"
     run("tallystick", "node", "invite", "--config", config, "--out", "invitation.json")
     words = ("--id", 1001, "--name", "auditor", "--api-port", 7801)
@@ -64,7 +67,7 @@ def observer(network: LocalNetwork) -> None:
 
 
 def books(network: LocalNetwork) -> None:
-    """The books with their door for Ethereum's clients."""
+    """Start and check the books service and its web3 server."""
     shared = shared_folder(network)
     token = ETC / "books.jwt"
     shutil.copy(network.folder / "tokens/books.jwt", token)
@@ -77,7 +80,7 @@ def books(network: LocalNetwork) -> None:
 
 
 def fraud() -> None:
-    """The fraud service beside the books, with an approved model that it may only read."""
+    """Start and check the fraud service, with an approved model that it can only read."""
     config = ETC / "fraud/fraud.toml"
     config.parent.mkdir()
     (WORK / "password").write_text("secret\n")
@@ -97,13 +100,13 @@ def fraud() -> None:
 
 
 def children(name: str) -> set[str]:
-    """The numbers of a service's other processes."""
+    """Return the process ids of a service's child processes."""
     pid = Path(f"/run/systemctl/tallystick-{name}.pid").read_text()
     return set(Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
 
 
 def until(what: str, *words: object) -> None:
-    """Wait until a command ends with 0."""
+    """Retry a command until it exits with 0."""
     end = time.monotonic() + 60
     while subprocess.run(list(map(str, words)), cwd=WORK, capture_output=True, check=False).returncode:  # fmt: skip
         if time.monotonic() > end:

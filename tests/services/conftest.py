@@ -1,6 +1,8 @@
-"""Real servers beside the network: each test module has those that it names started in a folder of their own, and ended with it.
+"""Fixtures that run real external servers, each in its own directory, for the duration of a test
+module.
 
-They are installed by the same functions as `./scripts/services` uses, so only `./scripts/test --services` and `--all` run these tests.
+The servers are installed by the same code as `./scripts/services`, so only
+`./scripts/test --services` and `--all` run these tests.
 """
 
 import os
@@ -25,9 +27,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="module")
 def kept() -> Iterator[Callable[[str], ServerDirectory]]:
-    """`kept(name)` is an empty folder for a server; what was started in it ends with the module."""
+    """`kept(name)` returns an empty directory for a server. Servers started in it stop when the
+    module ends.
+    """
     folder = Path(mkdtemp(prefix="tallystick-services-"))
-    folder.chmod(0o755)  # servers run as users of their own
+    folder.chmod(0o755)  # servers run as separate users
     made: list[ServerDirectory] = []
 
     def new(name: str) -> ServerDirectory:

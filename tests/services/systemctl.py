@@ -1,11 +1,13 @@
 #!/usr/bin/python3
-"""Starts a service's process as systemd would, where no systemd runs: with the same user, files, devices, limits and system calls.
+"""A stand-in for systemd that starts a service with its unit's user, files, devices, limits and
+system call filters.
 
-    systemctl enable --now UNIT        start, stop, restart, reload, is-active, daemon-reload as well
-    journalctl -u UNIT                 what it has said (the same file under that name)
+    systemctl enable --now UNIT   also start, stop, restart, reload, is-active, daemon-reload
+    journalctl -u UNIT            print the service's output (the same script under that name)
 
-It needs root, Linux 5.8, libseccomp and `systemd-analyze`, which knows the sets of system calls, and nothing but Python's standard library. What it
-leaves out of a unit is in `LEFT_OUT`; a setting that it does not know is an error, so that no restriction is taken for tested that was not.
+Requires root, Linux 5.8, libseccomp and `systemd-analyze` (for the system call sets), and uses only
+Python's standard library. `LEFT_OUT` lists the unit settings that are skipped. An unknown setting
+is an error, so that no restriction is wrongly assumed to be tested.
 """
 
 import contextlib
@@ -28,12 +30,16 @@ START_S = 120.0
 STOP_S = 90.0
 
 LEFT_OUT = {
-    "Type", "ExecStart", "StandardOutput", "ExecReload", "User", "TimeoutStartSec", "TimeoutStopSec",  # read where they are used
-    "Restart", "RestartSec", "RestartPreventExitStatus",  # it starts once
-    "MemoryHigh", "MemoryMax", "TasksMax", "ProtectControlGroups",  # control groups are the machine's own business
-    "ProtectHostname", "ProtectKernelLogs", "ProtectKernelModules", "ProtectClock",  # their calls are denied below
+    # read where they are used
+    "Type", "ExecStart", "StandardOutput", "ExecReload", "User", "TimeoutStartSec", "TimeoutStopSec",
+    "Restart", "RestartSec", "RestartPreventExitStatus",  # services are never restarted
+    # control groups are left to the host
+    "MemoryHigh", "MemoryMax", "TasksMax", "ProtectControlGroups",
+    # their system calls are denied below
+    "ProtectHostname", "ProtectKernelLogs", "ProtectKernelModules", "ProtectClock",
     "LockPersonality", "RemoveIPC", "RestrictRealtime", "SystemCallArchitectures", "SystemCallErrorNumber",
-    "PrivateMounts", "ProtectKernelTunables", "ProtectProc", "ProcSubset", "NoNewPrivileges",  # always so
+    # always in effect
+    "PrivateMounts", "ProtectKernelTunables", "ProtectProc", "ProcSubset", "NoNewPrivileges",
 }  # fmt: skip
 APPLIED = {
     "ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp", "PrivateDevices", "PrivateUsers", "UMask",
@@ -67,7 +73,7 @@ def checked(result: int, what: str) -> int:
     return result
 
 
-# -- the unit ----------------------------------------------------------------------------------------------------------
+# Unit files
 
 
 class Unit:
@@ -98,7 +104,7 @@ class Unit:
 
     @property
     def pid(self) -> int:
-        """Of its process; 0 if none runs."""
+        """The service's process id, or 0 if it is not running."""
         try:
             pid = int((STATE / f"{self.name}.pid").read_text())
             return pid if b"\0run\0" in Path(f"/proc/{pid}/cmdline").read_bytes() else 0
@@ -106,7 +112,7 @@ class Unit:
             return 0
 
 
-# -- what the process sees ---------------------------------------------------------------------------------------------
+# Namespaces and mounts
 
 
 def mount(source: str, target: str, kind: str, flags: int, data: str = "") -> None:
@@ -115,7 +121,9 @@ def mount(source: str, target: str, kind: str, flags: int, data: str = "") -> No
 
 
 def close_files(unit: Unit) -> None:
-    """A read-only system but for some paths, with folders for temporary files and devices of its own."""
+    """Make the file system read-only except for the unit's writable paths, with private temporary
+    and device directories.
+    """
     checked(LIBC.unshare(NEW_MOUNTS), "unshare")
     mount("none", "/", "", RECURSIVE | PRIVATE)
     writable = unit.words("ReadWritePaths")
@@ -130,7 +138,7 @@ def close_files(unit: Unit) -> None:
             if place not in writable and not place.startswith(("/proc", "/sys", "/dev")):
                 with contextlib.suppress(
                     FileNotFoundError, PermissionError
-                ):  # hidden below another
+                ):  # hidden by another mount
                     mount("none", place, "", REMOUNT | BIND | READ_ONLY | NO_SUID)
     if unit.is_on("ProtectHome"):
         for place in filter(os.path.isdir, ("/home", "/root", "/run/user")):
@@ -146,13 +154,15 @@ def close_files(unit: Unit) -> None:
         Path("/dev/shm").mkdir()
         mount("none", "/dev/shm", "tmpfs", NO_SUID, "mode=1777")
         Path("/dev/fd").symlink_to("/proc/self/fd")
-    with contextlib.suppress(OSError):  # a system in a folder has no /sys
+    with contextlib.suppress(OSError):  # a bootstrapped system has no /sys
         mount("none", "/sys", "", REMOUNT | BIND | READ_ONLY)
     mount("proc", "/proc", "proc", 0, "hidepid=invisible,subset=pid")
 
 
 def own_users(uid: int, gid: int) -> None:
-    """A user namespace that knows root and this user alone. Another process must write its maps."""
+    """Enter a user namespace that maps only root and this user. A helper process must write the
+    maps.
+    """
     ready, done = os.pipe(), os.pipe()
     parent = os.getpid()
     helper = os.fork()
@@ -168,7 +178,7 @@ def own_users(uid: int, gid: int) -> None:
     os.waitpid(helper, 0)
 
 
-# -- what it may do ----------------------------------------------------------------------------------------------------
+# System calls and privileges
 
 
 class Comparison(ctypes.Structure):
@@ -176,7 +186,7 @@ class Comparison(ctypes.Structure):
 
 
 class Filter:
-    """One filter of system calls; of several, the strictest answer counts."""
+    """A seccomp filter. If several are loaded, the strictest result applies."""
 
     def __init__(self, default: int) -> None:
         self.lib = ctypes.CDLL("libseccomp.so.2", use_errno=True)
@@ -186,7 +196,7 @@ class Filter:
     def rule(self, action: int, call: str, *where: tuple[int, int, int, int]) -> None:
         number = self.lib.seccomp_syscall_resolve_name(call.encode())
         if number < 0:
-            return  # not on this kind of processor
+            return  # not available on this architecture
         comparisons = (Comparison * len(where))(*(Comparison(*each) for each in where))
         checked(
             self.lib.seccomp_rule_add_array(
@@ -200,7 +210,7 @@ class Filter:
 
 
 def calls_of(name: str) -> set[str]:
-    """The system calls of a set such as @system-service."""
+    """Return the system calls in a set such as @system-service."""
     if not name.startswith("@"):
         return {name}
     said = subprocess.run(
@@ -211,7 +221,7 @@ def calls_of(name: str) -> set[str]:
 
 
 def filters_of(unit: Unit) -> list[Filter]:
-    """Made while everything may still be read."""
+    """Build the unit's seccomp filters. Call this before file access is restricted."""
     allowed: set[str] = set()
     for line in unit.settings.get("SystemCallFilter", ()):
         named = set().union(*map(calls_of, line.removeprefix("~").split()))
@@ -231,7 +241,7 @@ def filters_of(unit: Unit) -> list[Filter]:
     if unit.is_on("RestrictNamespaces"):
         for flag in NEW_ANYTHING:
             more.rule(REFUSE | EPERM, "clone", (0, MASKED_EQUAL, flag, flag))
-        more.rule(REFUSE | ENOSYS, "clone3")  # its flags lie in memory, where no filter looks
+        more.rule(REFUSE | ENOSYS, "clone3")  # seccomp cannot inspect its flags
         for call in ("unshare", "setns"):
             more.rule(REFUSE | EPERM, call)
     if unit.is_on("RestrictSUIDSGID"):
@@ -242,22 +252,22 @@ def filters_of(unit: Unit) -> list[Filter]:
 
 
 def drop_rights(unit: Unit, uid: int, gid: int) -> None:
-    """Become the user for good, with the capabilities that the unit leaves."""
+    """Permanently switch to the service's user and drop all capabilities."""
     if unit.words("CapabilityBoundingSet"):
         raise SystemExit("systemctl: this stand-in gives no capabilities")
     for capability in range(64):
-        LIBC.prctl(24, capability, 0, 0, 0)  # PR_CAPBSET_DROP; beyond the last one it fails
+        LIBC.prctl(24, capability, 0, 0, 0)  # PR_CAPBSET_DROP; fails for unknown numbers
     os.setgroups([])
     os.setresgid(gid, gid, gid)
     os.setresuid(uid, uid, uid)
     checked(LIBC.prctl(38, 1, 0, 0, 0), "PR_SET_NO_NEW_PRIVS")
 
 
-# -- commands ----------------------------------------------------------------------------------------------------------
+# Commands
 
 
 def become(unit: Unit) -> None:
-    """In a new process: everything that systemd does before it executes the command."""
+    """In the child process, do the setup that systemd does before it executes the command."""
     user, filters = pwd.getpwnam(unit.one("User", "root")), filters_of(unit)
     os.setsid()
     os.umask(int(unit.one("UMask", "0022"), 8))
@@ -283,7 +293,9 @@ def become(unit: Unit) -> None:
 
 
 def start(unit: Unit) -> int:
-    """Returns once it says that it is ready, for Type=oneshot once it has ended well, and for Type=exec at once."""
+    """Start a service and wait until it is ready. Type=oneshot waits for a successful exit, and
+    Type=exec does not wait.
+    """
     if unit.pid:
         return 0
     STATE.mkdir(exist_ok=True)
@@ -299,7 +311,7 @@ def start(unit: Unit) -> int:
             os.dup2(log, 2)
             try:
                 become(unit)
-            except BaseException as error:  # into the log, as systemd does
+            except BaseException as error:  # log it, as systemd does
                 os.write(2, f"{type(error).__name__}: {error}\n".encode())
             os._exit(1)
         (STATE / f"{unit.name}.pid").write_text(str(pid))

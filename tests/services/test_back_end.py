@@ -1,4 +1,6 @@
-"""Every service around a network dies once under load, by `./scripts/demo services`; and the manual says of each what stops meanwhile."""
+"""`./scripts/demo services` kills each external service once under load, and the manual documents
+the effect of each outage.
+"""
 
 import json
 import subprocess

@@ -1,5 +1,7 @@
-"""HAProxy and nginx in front of a running network: wallets know one address, whatever happens to the nodes behind it, and browsers get
-the books' pages.
+"""Tests HAProxy and nginx in front of a running network.
+
+Wallets use a single address regardless of node failures, and browsers reach the books service's
+pages.
 """
 
 import asyncio
@@ -33,7 +35,7 @@ PAYERS = 4
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
-    """Four members and the books, ready."""
+    """A running network of four validators and a books service."""
     made = LocalNetwork.init(tmp_path_factory.mktemp("edge") / "network")
     try:
         made.start_all(observer=False)
@@ -53,7 +55,7 @@ def balancer(network: LocalNetwork, kept: Callable[[str], ServerDirectory]) -> B
 
 @dataclass
 class Outsiders:
-    """Banks whose wallets can reach the balancer alone."""
+    """Banks whose wallets can reach only the load balancer."""
 
     network: LocalNetwork
     file: Path
@@ -67,7 +69,7 @@ class Outsiders:
 def outsiders(network: LocalNetwork, balancer: Balancer, tmp_path: Path) -> Iterator[Outsiders]:
     document = json.loads(balancer.wallets.read_text())
     nowhere = socket.socket()
-    nowhere.bind(("127.0.0.1", 0))  # held and never listened on, so nobody else can be there
+    nowhere.bind(("127.0.0.1", 0))  # reserved but not listening, so connections fail
     for entry in (*document["endpoints"], *document["books"]):
         entry["url"] = f"https://127.0.0.1:{nowhere.getsockname()[1]}"
     document["genesis"] = str(network.folder / "genesis.json")
@@ -164,7 +166,7 @@ async def test_history_comes_through_one_address_as_well(outsiders: Outsiders) -
 
 
 def knock(port: int) -> http.client.HTTPSConnection:
-    """An open connection to whichever node the balancer chose, which has answered."""
+    """Make one request through the load balancer and return the open connection."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     client = http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=context)
@@ -228,7 +230,7 @@ def pages(network: LocalNetwork, kept: Callable[[str], ServerDirectory]) -> Page
 
 @dataclass
 class Browser:
-    """Speaks to one server, and keeps its cookies."""
+    """An HTTPS client for one server that keeps its cookies."""
 
     port: int
     certificate: Path
@@ -315,7 +317,7 @@ async def test_a_stream_comes_through_at_once_and_outlives_a_changed_configurati
 async def test_without_a_quorum_the_nodes_that_live_still_answer_questions(
     network: LocalNetwork, balancer: Balancer, outsiders: Outsiders
 ) -> None:
-    """The last story: two of four nodes stay away."""
+    """This test must run last, because it leaves two of the four nodes down."""
     for victim in network.members[:2]:
         await asyncio.to_thread(network.kill, victim)
     control = balancer.control

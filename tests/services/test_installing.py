@@ -1,7 +1,8 @@
-"""Services under the restrictions of their units: the operator's first page, but for its installation, and all others than members.
+"""Runs every service under its systemd unit's restrictions, including the validator setup guide
+without its installation step.
 
-`tests/e2e/first_member.py` types the page's commands, here on this machine with layers of memory above its folders, so that nothing of it stays.
-`tests/e2e/test_fresh_system.py` plays all of it on a bare Debian.
+`tests/e2e/first_member.py` runs the guide's commands on this machine, with in-memory overlays so
+that nothing persists. `tests/e2e/test_fresh_system.py` runs the whole guide on a minimal Debian.
 """
 
 import json
@@ -28,7 +29,9 @@ for name in systemctl journalctl; do install -m 755 tests/services/systemctl.py 
 ln -sf "$0/.venv/bin/tallystick" /usr/local/bin/tallystick
 exec "$@"
 """
-"""Layers over the folders that the page writes into, gone with the last process that sees them."""
+"""Mounts overlays on the directories that the guide writes to. They disappear when the last process
+exits.
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -40,7 +43,7 @@ def _may_install() -> None:
 
 
 def alone(program: str) -> str:
-    """Run a program of these tests in there. Returns its last line."""
+    """Run a test script in isolated namespaces and return its last line of output."""
     enter = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", ALONE]
     command = [*enter, str(ROOT), sys.executable, str(ROOT / program), str(ROOT)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

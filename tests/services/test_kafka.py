@@ -1,4 +1,4 @@
-"""A relay as a process of its own, a real Kafka, and books that grow meanwhile."""
+"""Tests a relay process against a real Kafka broker while the books database grows."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ Start = Callable[..., subprocess.Popen[str]]
 
 @dataclass
 class GrowingBooks:
-    """A folder as `tallystick books` has it, whose database takes in a town's blocks one after the other."""
+    """A books service directory whose database indexes a test ledger's blocks one at a time."""
 
     folder: Path
     town: Town = field(default_factory=lambda: random_town(5, BLOCKS, payments=60, customers=20))
@@ -57,7 +57,7 @@ class GrowingBooks:
         self.url = f"sqlite:///{self.folder / 'books.sqlite'}"
 
     def fill(self, pause_s: float = 0.0) -> None:
-        """Take in every block, with a pause after each, unless they are there."""
+        """Index every block, pausing after each. Do nothing if they are already indexed."""
         if self.is_full:
             return
         self.is_full = True
@@ -73,7 +73,7 @@ class GrowingBooks:
         asyncio.run(fill())
 
     def events(self) -> dict[str, object]:
-        """Every event that the books know, by its id."""
+        """Return every event in the books database, keyed by id."""
 
         async def read() -> dict[str, object]:
             database = open_database(self.url)
@@ -100,7 +100,7 @@ def books(tmp_path_factory: pytest.TempPathFactory) -> GrowingBooks:
 
 @pytest.fixture
 def relay() -> Iterator[Start]:
-    """`relay(settings, …)` starts one; all have ended after the test."""
+    """`relay(settings, …)` starts a relay process. All of them are stopped after the test."""
     running: list[subprocess.Popen[str]] = []
 
     def start(settings: Path, *words: str) -> subprocess.Popen[str]:
@@ -127,7 +127,7 @@ def test_whoever_is_killed_under_load_every_entry_is_in_the_topic_once_and_in_or
     draw = Random(1)
     for number in range(5):
         running = relay(settings)
-        sleep(draw.uniform(0.5, 2.5))  # any moment will do
+        sleep(draw.uniform(0.5, 2.5))  # crash at a random moment
         if number in (1, 3):
             crash(broker)
             start_broker(broker.kept)

@@ -1,4 +1,6 @@
-"""A real Keycloak signs for a bank: its apps speak to nodes, its people to the books, and the network lives on without it."""
+"""With a real Keycloak as a bank's identity provider, apps reach nodes, staff reach the books
+service, and outages are survived.
+"""
 
 import json
 import shutil
@@ -23,12 +25,12 @@ from tallystick.wallet.errors import Denied
 BANK = "bank-a"
 
 pytestmark = pytest.mark.timeout(900)
-"""Keycloak makes its database at the first start, which takes minutes on a busy machine."""
+"""Keycloak creates its database on first start, which takes minutes on a busy machine."""
 
 
 @dataclass(frozen=True)
 class Town:
-    """A network, its Keycloak, and how bank-a signs on."""
+    """A network, its Keycloak server, and bank-a's sign-on settings."""
 
     network: LocalNetwork
     server: keycloak.Server
@@ -43,7 +45,7 @@ class Town:
         return str(self.network.entry(BOOKS)["url"]).rstrip("/")
 
     async def reads(self, token: AppToken | str) -> bool:
-        """Whether the bank's app can read its own account at the nodes."""
+        """Return whether the bank's app can read its own account from the nodes."""
         wallet = Wallet(self.network.folder, token=token)
         (participant,) = [each for each in wallet.network.genesis.participants if each.name == BANK]
         async with wallet:
@@ -117,9 +119,9 @@ def test_a_person_signs_in_with_a_second_factor_and_out_at_both_places(town: Tow
         tab.get_by_role("button", name="Sign out").click()
         tab.wait_for_url(f"{town.pages}/sign-in")
         tab.get_by_role("link", name=f"Sign in with {BANK}").click()
-        tab.wait_for_selector("#password")  # the issuer has forgotten him, too
+        tab.wait_for_selector("#password")  # the Keycloak session has ended too
         browser.close()
-    # Chromium says this of a font that comes late, as on a busy machine.
+    # Chromium logs this message when a font loads slowly, as on a busy machine.
     assert [each for each in strange if not each.startswith("Slow network is detected")] == []
 
 
@@ -174,7 +176,7 @@ async def test_without_the_issuer_the_network_lives_on_and_known_tokens_with_it(
     network, name = town.network, town.network.members[0]
     town.server.kept.stop(signal.SIGKILL)
     network.kill(name)
-    network.start(name)  # it has never spoken to the issuer, and knows the keys that were kept
+    network.start(name)  # it has only the cached keys and cannot reach the issuer
     network.wait_ready(name)
     assert await town.reads(app)
     silent = f'tallystick_issuer_silent_seconds{{issuer="{BANK}"}}'

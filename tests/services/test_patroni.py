@@ -1,4 +1,6 @@
-"""Machines of the books' database die under load, and the books go on: nothing that was confirmed is lost, nothing stands there twice."""
+"""The books service survives database server failures under load, with no acknowledged write lost
+or duplicated.
+"""
 
 import asyncio
 import os
@@ -39,7 +41,7 @@ def trio(kept: Callable[[str], ServerDirectory]) -> Iterator[PatroniCluster]:
 
 @pytest.fixture
 def network(tmp_path: Path, trio: PatroniCluster) -> Iterator[RunningNetwork]:
-    """Its books are kept by the three."""
+    """A network whose books service uses the three-server Patroni cluster."""
     with running_network(tmp_path / "network") as running:
         running.fund(running.account("bank-a"), "1000.00")
         config = running.folder / "books" / "books.toml"
@@ -52,7 +54,7 @@ def network(tmp_path: Path, trio: PatroniCluster) -> Iterator[RunningNetwork]:
 
 @pytest.fixture
 def certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
-    """For a server here that processes started from now on believe."""
+    """A TLS context for a local server, trusted by all processes started from now on."""
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.cert_pem.write_to_path(str(tmp_path / "authority.pem"))
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
@@ -67,7 +69,7 @@ async def test_the_books_find_the_server_that_they_want(trio: PatroniCluster) ->
         port = await connection.fetchval("select inet_server_port()")
         assert (port == ports[trio.primary()]) == is_primary
         line = connection._transport.get_extra_info("socket")
-        # The books notice within ten seconds that a machine has vanished without a word.
+        # The books service detects an unresponsive machine within ten seconds.
         assert line.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
         await connection.close()
 
@@ -81,7 +83,7 @@ async def test_machines_die_and_the_books_go_on(
         await progress(bank, living)
         await asyncio.to_thread(crash_ahead, trio)
         await progress(bank, living)
-        await asyncio.to_thread(patroni.crash, "replica", trio.kept)  # the last one
+        await asyncio.to_thread(patroni.crash, "replica", trio.kept)  # the last replica
         await progress(bank, living)
         await asyncio.to_thread(patroni.start, trio.kept)
         await asyncio.to_thread(patroni.crash, patroni.STORE, trio.kept)
@@ -90,13 +92,15 @@ async def test_machines_die_and_the_books_go_on(
         await living
         assert bank.heard == [*bank.paid]
         assert bank.older == []
-        for name in network.running[:2]:  # two of four make no more blocks
+        for name in network.running[:2]:  # two of four cannot produce blocks
             await asyncio.to_thread(network.stop_node, name)
         await check_whole(network, bank, tmp_path / "others.sqlite")
 
 
 async def check_whole(network: RunningNetwork, bank: Bank, others: Path) -> None:
-    """The books have every reference, and the same rows as other books that have followed the same network in peace."""
+    """Assert that the database has every reference, and the same rows as one that indexed the
+    network without failures.
+    """
     config = load_config(network.folder / "books" / "books.toml")
     ours, peaceful, stop = open_database(config.database), SqliteDatabase(others), asyncio.Event()
     following = asyncio.create_task(follow(config, peaceful, stop))
@@ -111,7 +115,7 @@ async def check_whole(network: RunningNetwork, bank: Bank, others: Path) -> None
 
 
 def crash_ahead(trio: PatroniCluster) -> None:
-    """Kill the primary when it has blocks that no replica has been sent."""
+    """Kill the primary while it has blocks that no replica has received."""
     primary = next(each for each in trio.servers() if each.name == trio.primary())
     replicas = [each for each in trio.servers() if each != primary]
     receiving = [int(each.sql("select pid from pg_stat_wal_receiver")) for each in replicas]
@@ -121,12 +125,12 @@ def crash_ahead(trio: PatroniCluster) -> None:
     wait_until(lambda: int(primary.sql(HEIGHT, "books")) > known + 2, "no blocks are written")
     patroni.crash("primary", trio.kept)
     for pid in receiving:
-        os.kill(pid, signal.SIGTERM)  # it ends before it reads what the system holds for it
+        os.kill(pid, signal.SIGTERM)  # it exits before reading its buffered data
         os.kill(pid, signal.SIGCONT)
 
 
 async def progress(bank: Bank, living: asyncio.Task[None]) -> None:
-    """Return once payments that are made from now on have their references."""
+    """Wait until payments made after this call have their references stored."""
     made = len(bank.paid)
     async with asyncio.timeout(QUIET_S):
         while len(bank.confirmed) < made + 3:
@@ -136,7 +140,7 @@ async def progress(bank: Bank, living: asyncio.Task[None]) -> None:
 
 
 async def same_height(one: Database, other: Database, least: int) -> None:
-    """Return once both have come to the last block."""
+    """Wait until both databases have reached the last block."""
     async with asyncio.timeout(QUIET_S):
         while True:
             heights = [await each.read(height) for each in (one, other)]
@@ -152,7 +156,7 @@ def height(connection: Connection) -> int:
 
 
 def rows(connection: Connection) -> dict[str, list[tuple[object, ...]]]:
-    """All that follows from the ledger."""
+    """Return all rows derived from the ledger, by table."""
     return {
         name: sorted((tuple(row) for row in connection.execute(select(table))), key=repr)
         for name, table in tables_of(1).metadata.tables.items()

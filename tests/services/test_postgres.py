@@ -1,4 +1,4 @@
-"""`./scripts/services postgres` gives a primary and a replica that follows it."""
+"""`./scripts/services postgres` starts a primary and a replica that follows it."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from tallystick.testing import free_base_port
 
 @pytest.fixture(scope="module")
 def running(kept: Callable[[str], ServerDirectory]) -> tuple[postgres.Cluster, postgres.Cluster]:
-    """Primary and replica."""
+    """The running primary and replica."""
     folder, port = kept("postgres"), free_base_port(2)
     postgres.start(folder, port)
     return (

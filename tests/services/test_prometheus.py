@@ -1,4 +1,6 @@
-"""Real alarms: Prometheus asks a real network, and Alertmanager tells a person, here a web server that writes down what it hears."""
+"""Prometheus scrapes a real network, and Alertmanager sends the alerts to a web server that records
+them.
+"""
 
 import json
 import signal
@@ -24,12 +26,12 @@ DAY_S = 86_400
 
 @dataclass
 class Person:
-    """Who is called: each message names its receiver and its alarms."""
+    """Records Alertmanager notifications. Each one names its receiver and its alerts."""
 
     messages: list[dict[str, Any]] = field(default_factory=list)
 
     def heard(self, alarm: str, **labels: str) -> list[dict[str, Any]]:
-        """The messages that tell of this alarm with these labels."""
+        """Return the notifications that contain this alert with these labels."""
         wanted = {"alertname": alarm, **labels}.items()
         return [
             each
@@ -76,7 +78,7 @@ def watched(
     person: tuple[Person, str],
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Watched]:
-    """Four members, an observer and the books, whose token ends in 20 days."""
+    """Four validators, an observer, and a books service whose token expires in 20 days."""
     network = LocalNetwork.init(tmp_path_factory.mktemp("watched") / "network")
     _shorten_token(network.folder, days=20)
     try:
@@ -133,13 +135,15 @@ def test_a_configuration_that_cannot_be_taken_over_is_told(watched: Watched) -> 
 
 def test_a_killed_node_is_one_page(watched: Watched) -> None:
     watched.network.kill("bank-d")
-    # Two seconds without an answer are an alarm here, so a busy machine may have caused one about another node before.
+    # Two seconds of downtime fire an alert here, so a busy machine may already have caused one for
+    # another node.
     told = watched.person.wait("NodeDown", node="bank-d")
     assert told["receiver"] == "page"
     (alarm,) = told["alerts"]
     assert alarm["annotations"]["summary"] == "bank-d is not responding"
     assert alarm["annotations"]["runbook"].endswith("alarms.md#nodedown")
-    # Others miss the member, which follows from the first alarm: it is known, and nobody is called for it.
+    # The other nodes report the validator as unreachable. That follows from the first alert, so it
+    # is suppressed.
     held_back = watched.pair.wait_alarm("MemberUnreachable")
     assert held_back["status"]["state"] == "suppressed"
     assert not watched.person.heard("MemberUnreachable")

@@ -1,4 +1,6 @@
-"""`./scripts/services redis` gives a Redis that the books may keep answers in, and never have to believe."""
+"""The books service can cache responses in the Redis from `./scripts/services redis` without having
+to trust it.
+"""
 
 import os
 import signal
@@ -34,7 +36,7 @@ from tests.books.ledgers import ALDER, BIRCH, Holder, Town, filled_books
 SECRET = b"the key of all servers"
 ALL = Viewer("supervisor", everything=True)
 HASTY_CLIENT = RedisAddress.client
-"""As the product has it."""
+"""The production client factory, with its short timeouts."""
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +46,9 @@ def server(kept: Callable[[str], ServerDirectory]) -> Server:
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients give Redis a minute. With the milliseconds of the product they would do without it whenever the machine is busy."""
+    """Raise the Redis timeouts to a minute. With the production values, clients would bypass Redis
+    on a busy machine.
+    """
     monkeypatch.setattr(RedisAddress, "client", lambda self, *_, **__: HASTY_CLIENT(self, 60, 60))
 
 
@@ -58,7 +62,7 @@ def lived() -> tuple[Town, Holder, Holder]:
 
 
 class Reader:
-    """One of several servers of the same books."""
+    """One of several API servers that share a books database."""
 
     def __init__(self, books: Books, url: str, secret: bytes = SECRET) -> None:
         self._registry = CollectorRegistry()
@@ -70,7 +74,7 @@ class Reader:
         return self._registry.get_sample_value(f"tallystick_books_cache_{name}_total", labels) or 0
 
     async def pages(self) -> list[object]:
-        """What it answers about both accounts."""
+        """Return this server's responses for both accounts."""
         _, alice, bob = lived()
         return [
             await self.books.ask(work, ALL, holder.account, *more)
@@ -87,7 +91,7 @@ async def books(tmp_path: Path) -> AsyncIterator[Books]:
 
 
 async def filled(server: Server, books: Books) -> list[object]:
-    """Have a first reader fill an empty Redis. What it answered."""
+    """Empty Redis, fill it through a first reader, and return that reader's responses."""
     server.command("flushall")
     found = await Reader(books, server.url).pages()
     wait_until(lambda: server.command("dbsize") == "4", "Redis has not got all answers", 10.0)
@@ -169,7 +173,9 @@ def test_it_starts_again_at_the_same_port_and_with_the_same_password(server: Ser
 
 
 def test_two_gateways_admit_one_quota_together(server: Server) -> None:
-    """Within one second of Redis's clock; on a machine that is too busy for that, once more."""
+    """The requests must fall within one second of Redis's clock. The test retries if the machine is
+    too busy.
+    """
     address = redis_address(server.url, Path("/"))
     frozen = time.monotonic()
     counters = [RedisCounter(address, "test") for _ in range(2)]
@@ -194,7 +200,9 @@ def test_two_gateways_admit_one_quota_together(server: Server) -> None:
 
 
 def test_in_no_second_two_gateways_admit_more_than_the_quota(server: Server) -> None:
-    """A slice is spent up to `LEASE_S` after it was counted, so the window is shorter by that."""
+    """A leased slice can be spent up to `LEASE_S` after it was counted, so the checked window is
+    that much shorter.
+    """
     address, quota = redis_address(server.url, Path("/")), 50
     counters = [RedisCounter(address, "bursts") for _ in range(2)]
     wait_until(
