@@ -1,4 +1,4 @@
-"""Empty databases of both kinds, for every test of the books."""
+"""Empty SQLite and PostgreSQL databases for the books service's tests."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -15,7 +15,7 @@ __all__ = ["database", "server", "url"]
 
 @pytest.fixture
 async def database(url: str) -> AsyncIterator[Database]:
-    """An empty one of each kind, opened."""
+    """An open, empty database, parametrized over both engines."""
     opened = open_database(url)
     yield opened
     await opened.close()
@@ -23,7 +23,7 @@ async def database(url: str) -> AsyncIterator[Database]:
 
 @pytest.fixture
 def vault(tmp_path: Path) -> Iterator[Vault]:
-    """Keys of people."""
+    """A vault for data subjects' keys."""
     made = new_vault(tmp_path)
     yield made
     made.close()

@@ -1,4 +1,6 @@
-"""What lapses before somebody works again is told today."""
+"""Computes the start of the next business day, so that holds that expire before it are flagged
+today.
+"""
 
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -16,7 +18,7 @@ ZURICH = ZoneInfo("Europe/Zurich")
         ("2026-12-22 10:00", "2026-12-23 09:00"),
         ("2026-12-25 18:00", "2026-12-28 09:00"),  # Friday
         ("2026-12-27 23:59", "2026-12-28 09:00"),  # Sunday
-        ("2026-03-27 12:00", "2026-03-30 09:00"),  # the clocks change in between
+        ("2026-03-27 12:00", "2026-03-30 09:00"),  # spans a daylight saving change
     ],
 )
 def test_the_next_working_day_begins_at_nine(now: str, then: str) -> None:

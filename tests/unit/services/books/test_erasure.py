@@ -1,4 +1,6 @@
-"""Somebody is erased, and is then searched for in everything that the books leave anywhere."""
+"""After a data subject is erased, their data cannot be found in anything that the books service
+stores or emits.
+"""
 
 import json
 import sqlite3
@@ -27,7 +29,7 @@ LATER = date(2032, 1, 1)
 
 
 class Redis:
-    """Remembers what is shared, as it is before it is sealed."""
+    """A fake shared cache that keeps its values unencrypted."""
 
     def __init__(self):
         self.held = {}
@@ -41,7 +43,9 @@ class Redis:
 
 @pytest.fixture
 async def bank(database, vault):
-    """Erika and Max are customers; both have paid, and she has emptied her account."""
+    """A bank with the customers Erika and Max. Both have paid, and Erika has emptied her
+    account.
+    """
     books, erika, max_ = await two_customers(database, vault)
     books.memory = QueryCache(shared=Redis())
     return books, erika, max_
@@ -51,7 +55,7 @@ TRACES = ("Mustermann", "mustermann", "Erika", "erika", "DE89370400440532013000"
 
 
 def back_up(folder):
-    """Copy the store, as every night."""
+    """Copy the store, as a nightly backup would."""
     store, copy = sqlite3.connect(folder / "books.sqlite"), sqlite3.connect(folder / "old.sqlite")
     with closing(store), closing(copy):
         store.backup(copy)

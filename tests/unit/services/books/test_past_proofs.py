@@ -1,4 +1,6 @@
-"""A statement of any time that the books know proves itself, though nobody asked for it in time."""
+"""A statement can be proven for any indexed period, even if no proofs were collected at the
+time.
+"""
 
 import pytest
 
@@ -76,7 +78,7 @@ async def test_wishes_at_once_are_bounded(
 ) -> None:
     await filled_books(database, kept().town)
     monkeypatch.setattr(jobs, "OPEN_MAX", 2)
-    for last in (5, 6, 5):  # the same one counts once
+    for last in (5, 6, 5):  # duplicates count once
         await database.keep(add_proof_job, b"\x01" * 20, 2, last)
     with pytest.raises(Refused, match="are already being generated"):
         await database.keep(add_proof_job, b"\x01" * 20, 2, 7)

@@ -1,4 +1,4 @@
-"""A statement with proofs over a time in which payments waited: it verifies, and whatever is left out shows."""
+"""A proven statement that covers held payments verifies, and any omitted entry is detected."""
 
 from itertools import combinations
 from random import Random
@@ -22,7 +22,7 @@ from tests.books.waiting import waiting_town
 
 
 def without(whole: ProvenStatement, left_out: set[StatementEntry]) -> ProvenStatement:
-    """The same statement, but for these entries."""
+    """Return a copy of the statement without these entries."""
     kept = [
         replace(block, entries=tuple(each for each in block.entries if each not in left_out))
         for block in whole.blocks

@@ -1,4 +1,6 @@
-"""The tables can be made anew at any time, beside a follower that goes on, and however often somebody kills it."""
+"""The tables can be rebuilt at any time while the follower runs, even if the rebuild is killed
+repeatedly.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -31,13 +33,13 @@ def checked(town: Town) -> list[VerifiedRange]:
 
 
 def follow(connection: Connection, writer: BlockWriter, runs: Sequence[VerifiedRange]) -> None:
-    """What the follower does with new blocks."""
+    """Store and index new blocks as the follower does."""
     store_ranges(connection, runs)
     writer.write(connection, [block for run in runs for block in run.blocks])
 
 
 def all_rows(look: ReadSnapshot) -> dict[str, list[tuple[object, ...]]]:
-    """Everything that the current generation holds."""
+    """Return all rows of the current table generation."""
     return {
         name.removesuffix(f"_{look.tables.generation}"): sorted(
             (tuple(row) for row in look.connection.execute(select(table))), key=repr
@@ -52,11 +54,11 @@ def generations(connection: Connection) -> list[tuple[int, str]]:
 
 
 def silent(height: int, goal: int) -> None:
-    """No progress is shown."""
+    """Ignore progress reports."""
 
 
 class Killed(Exception):
-    """In the place of kill -9: nothing after it runs."""
+    """Raised to simulate SIGKILL."""
 
 
 async def test_new_tables_hold_the_same_and_the_old_ones_are_gone(database: Database) -> None:
@@ -78,7 +80,7 @@ async def test_new_tables_are_made_although_the_replica_lags(
     monkeypatch.setattr(rebuilding, "PAYMENTS", 100)
     town = random_town(1, blocks=130, payments=4, customers=4)
     urls = server.new_database(), server.new_database()
-    for url in urls:  # the second one stands still from here on
+    for url in urls:  # the second database is not updated after this
         database = open_database(url)
         await database.write(initialize_books, town.genesis)
         await database.write(follow, BlockWriter(), checked(town))

@@ -1,4 +1,4 @@
-"""What the books keep is enough for every receipt, for ever."""
+"""The stored block records are enough to build any receipt at any later time."""
 
 from pathlib import Path
 
@@ -60,7 +60,7 @@ async def test_blocks_come_back_as_they_were_from_any_height_on(tmp_path: Path) 
 
 
 async def test_blocks_that_were_certified_together_have_receipts_as_well(tmp_path: Path) -> None:
-    """As at a node that caught up: one certificate stands in the records of several blocks."""
+    """After a node catches up, one certificate covers the records of several blocks."""
     town = Town()
     payee = town.open(ALDER)
     ledger, link = town.ledger, town.ledger.link

@@ -1,4 +1,6 @@
-"""What other limits would have done is what they do on a ledger that has them."""
+"""Replaying history with different limits gives the same results as a ledger that has those
+limits.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,7 +46,7 @@ def limits(cap: int, rolling: int) -> tuple[NewLimit, ...]:
 
 
 class TownHistory(ReplayHistory):
-    """The history of a town, from memory."""
+    """An in-memory replay history of a test ledger."""
 
     first = 1
 
@@ -64,7 +66,9 @@ class TownHistory(ReplayHistory):
 
 
 def busy_town(seed: int, cap: int = CAP_MINOR, rolling: int = ROLLING_MINOR) -> Town:
-    """Two customers with more money than they can send pay each other for two days, often near the limits."""
+    """Return a ledger on which two well-funded customers pay each other for two days, often near
+    the limits.
+    """
     other = {1: cap, 4: rolling}
     rules = tuple(
         replace(rule, limit_minor=other[rule.rule])
@@ -156,7 +160,7 @@ async def test_the_books_name_payments_by_their_references(
     assert (trial.number(Verdict.REFUSED), trial.number(Verdict.PASSES)) == (1, 0)
 
     def age(connection: Connection) -> None:
-        """As an earlier release made the tables."""
+        """Downgrade the tables to an earlier release's format."""
         connection.execute(GENERATIONS.update().values(format=2))
         (number,) = connection.execute(select(GENERATIONS.c.number)).one()
         connection.execute(text_(f"DROP INDEX changes_rules_{number}"))

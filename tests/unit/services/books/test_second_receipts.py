@@ -1,4 +1,6 @@
-"""The books of a ledger of level 2: what rules saw comes beside the outcomes, and goes to those who may see it."""
+"""At protocol level 2, the books service stores AML findings with outcomes and shows them only to
+authorized viewers.
+"""
 
 import msgspec
 import pytest
@@ -21,7 +23,7 @@ BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", parti
 
 
 def raised() -> tuple[Town, Place]:
-    """A town of level 2, and where a payment stands that took nearly all that a rule allows."""
+    """Return a level 2 ledger and the position of a payment that nearly reached a limit."""
     town = Town(replace(town_genesis(), governor=CENTRAL))
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(town.issues(alice, 30_000_00))

@@ -1,4 +1,4 @@
-"""Statements with proofs, made from the books alone."""
+"""Builds proven statements from the books database alone."""
 
 from typing import Any
 
@@ -28,7 +28,7 @@ BANK = Viewer("Alder Bank", participant=ALDER)
 
 
 async def full_books(database: Database) -> Books:
-    """With a proof of Alice's account for each noon."""
+    """Return a populated books database with a proof of Alice's account for each noon."""
     books = await filled_books(database, kept().town)
     for record in kept().records:
         await database.write(store_proof, record)

@@ -1,4 +1,6 @@
-"""A day of the books begins at midnight somewhere, also on a machine without time zone files."""
+"""Days start at midnight in the configured time zone, including on machines without time zone
+files.
+"""
 
 import sys
 import zoneinfo
@@ -12,7 +14,7 @@ from tallystick.services.books.time_zones import zone_of
 
 @pytest.fixture
 def bare(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """As in a small container, without the package tzdata."""
+    """Simulate a minimal container without the tzdata package."""
     for name in {"tzdata", *(each for each in sys.modules if each.startswith("tzdata."))}:
         monkeypatch.setitem(sys.modules, name, None)
     before = zoneinfo.TZPATH

@@ -58,7 +58,7 @@ class Scene:
     alice: Holder
     bob: Holder
     place: Place
-    """Of the second payment."""
+    """The position of the second payment."""
 
     async def rewrite(self, table: str = "payments", **columns: object) -> None:
         rows = await self.books.ask(lambda look: getattr(look.tables, table))

@@ -1,4 +1,6 @@
-"""A town whose rule asks for scores, its books, the service, and the node of alice's bank: all in one process, and without a clock."""
+"""An in-process fraud test setup with no real clock: a ledger that requires scores, its index, the
+service, and Alice's node.
+"""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -40,10 +42,10 @@ class Bank:
     speaker: Holder
     books: Books
     written: int
-    """Blocks that the books have."""
+    """The number of blocks indexed so far."""
 
     async def start(self, watch: PaymentScorer | None = None) -> None:
-        """A service begins, where the last one's record ends."""
+        """Start a new service instance that resumes after the last recorded result."""
         watch = watch or PaymentScorer(strict())
         self.answers = ScoreRequestHandler(self.books, watch, ScoreAttester(self.town.genesis, self.speaker.account, self.signer))  # fmt: skip
         record = ResultBuffer(await self.books.database.read(recorded_until), HIGH)
@@ -58,7 +60,7 @@ class Bank:
         self.written = len(self.town.blocks)
 
     async def catch_up(self, records: bool = True) -> None:
-        """The books learn the newest blocks, and the service reads them."""
+        """Index the latest blocks and let the service process them."""
         await self.books_learn()
         while not await self.stream.read_on():
             pass
@@ -66,14 +68,16 @@ class Bank:
             await self.stream.write()
 
     async def pay(self, *amounts_minor: int, later_ms: int = 0) -> Sequence[Outcome]:
-        """Alice sends payments at once, whose scores are ordered before them. Their outcomes."""
+        """Send payments from Alice in one block, with their scores ordered first, and return the
+        outcomes.
+        """
         raws = [self.town.may_wait(self.alice, self.bob, each) for each in amounts_minor]
         self.town.seal(*await self.answers.scores(raws, self.town.now_ms))
         self.town.now_ms += later_ms
         return self.town.seal(*raws)
 
     async def notices(self) -> dict[int, tuple[int, bool, list[str]]]:
-        """Position → score, whether it is high, reasons."""
+        """Map each alert's position to its score, whether the score is high, and its reasons."""
         rows = await self.books.database.read(lambda db: db.execute(select(NOTICES)).all())
         return {
             row.position: (row.score, row.is_high, [each.text for each in msgspec.json.decode(row.reasons, type=list[Reason])])
@@ -87,7 +91,7 @@ def position(outcome: Outcome) -> int:
 
 @asynccontextmanager
 async def bank_in(database: Database, rule: ScoreRule) -> AsyncIterator[Bank]:
-    """Alice has paid bob small sums for two weeks."""
+    """Yield a bank at which Alice has paid Bob small amounts for two weeks."""
     town = Town(replace(town_genesis(), governor=CENTRAL))
     alice, bob, speaker = town.open(ALDER), town.open(BIRCH), town.open(BIRCH)
     town.seal(town.issues(alice, 90_000_00))

@@ -1,4 +1,4 @@
-"""A small model, trained once for all tests of a process."""
+"""Fraud models for tests, each trained once per process."""
 
 from functools import cache
 
@@ -29,14 +29,18 @@ def model() -> TrainedTrees:
 
 @cache
 def full() -> TrainedTrees:
-    """The model that `fraud train` makes by default, for tests of how good it is. It takes some seconds."""
+    """Return the default model of `fraud train`, for quality tests. Training takes several
+    seconds.
+    """
     found = train(synthetic_examples(DatasetSize(), 0))
     return TrainedTrees(found.text, found.scale, b"f" * 32, found.spread)
 
 
 @cache
 def strict() -> TrainedTrees:
-    """A model for tests of what stands around models: high from the third payment of a day just below the limit on, and for nothing else."""
+    """Return a predictable model that scores high only from the third payment in a day just below
+    the limit.
+    """
     usual = [
         replace(each, pattern="")
         for each in examples()[-1_200:]

@@ -1,4 +1,4 @@
-"""The short cuts in counting whom an account has dealt with give what plain counting gives."""
+"""The optimized counterparty counts equal those of a naive implementation."""
 
 from hypothesis import given
 from hypothesis import strategies as st

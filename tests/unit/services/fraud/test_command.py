@@ -1,4 +1,4 @@
-"""`tallystick fraud`: a model from its training to the day when it counts no more."""
+"""Tests `tallystick fraud` over a model's lifecycle, from training to retirement."""
 
 import json
 import re
@@ -15,7 +15,7 @@ from tallystick.wallet.keys.signers import LocalSigner
 
 @pytest.fixture
 def office(tmp_path: Path) -> Path:
-    """fraud.toml with two people, and their keys."""
+    """A fraud.toml with two approvers, and their keys."""
     people = []
     for number, name in enumerate(("anna", "ben"), 1):
         signer = LocalSigner(bytes([number]) * 32)

@@ -1,4 +1,6 @@
-"""Judging: who sees what, whose alerts they are, that cases played alone are played truly, and that losses are said."""
+"""Model evaluation: visibility, attribution of alerts, replay of isolated cases, and reporting of
+worse results.
+"""
 
 from itertools import product
 
@@ -146,7 +148,9 @@ def test_the_smallest_town_that_half_space_trees_are_judged_in_has_taught_them_w
 
 
 def lines_of(*results: tuple[int, int]) -> list[EvaluationResult]:
-    """(payments found, cases noticed) of the model, the rules and the amount."""
+    """Return results for the model, the rules and the amount baseline from (payments found, cases
+    detected) pairs.
+    """
     return [
         EvaluationResult(
             "supervisor",

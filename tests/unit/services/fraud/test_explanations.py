@@ -1,4 +1,4 @@
-"""Reasons are sentences that a compliance officer can check."""
+"""Score explanations are sentences that a compliance officer can verify."""
 
 from msgspec.structs import replace
 

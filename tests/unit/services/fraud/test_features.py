@@ -1,4 +1,4 @@
-"""What a payment looks like against the past, and that nothing but the ledger's order decides it."""
+"""A payment's features describe it relative to earlier payments and depend only on ledger order."""
 
 from hashlib import sha256
 from random import Random
@@ -21,7 +21,9 @@ def account(name: object) -> bytes:
 
 
 class Ledger:
-    """Puts payments in order, and shows each before it is taken in."""
+    """A fake ledger that orders payments and computes each one's features before adding it to the
+    history.
+    """
 
     def __init__(self) -> None:
         self.memory = PaymentHistory()
@@ -123,7 +125,7 @@ def test_a_payment_that_waited_counts_once_as_sent_and_its_money_when_it_moves()
 
 
 def anything(seed: int, count: int = 400) -> list[ObservedPayment]:
-    """Payments of a few accounts, with silences of up to four months."""
+    """Return random payments among a few accounts, with gaps of up to four months."""
     draw, now_ms, payments = Random(seed), START_MS, []
     for place in range(count):
         now_ms += draw.choice(
@@ -142,7 +144,7 @@ def anything(seed: int, count: int = 400) -> list[ObservedPayment]:
 def streamed(
     payments: list[ObservedPayment], cuts: frozenset[int] = frozenset()
 ) -> tuple[list[Features], bytes]:
-    """All features, and the memory at the end. At each cut the process ends, and another one goes on."""
+    """Return all features and the final history, simulating a restart at each index in `cuts`."""
     memory, found = PaymentHistory(), []
     for number, payment in enumerate(payments):
         if number in cuts:
@@ -174,7 +176,7 @@ def test_an_account_that_was_silent_for_three_months_is_new_again() -> None:
     ledger.pay("alice", "bob", 1_00)
     assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS).silent_days == 93
     assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS + 1).silent_days == UNKNOWN
-    assert len(ledger.memory) == 2  # bob is gone
+    assert len(ledger.memory) == 2  # Bob has expired
 
 
 def test_one_busy_account_has_a_bound() -> None:

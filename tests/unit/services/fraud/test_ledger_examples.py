@@ -1,4 +1,6 @@
-"""What training learns from a real ledger: what people have said, and of no bank more than its share."""
+"""Training examples from a real ledger include officers' dispositions, and each bank's share is
+capped.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -70,7 +72,7 @@ async def test_no_bank_has_more_say_than_all_others_together(bank, monkeypatch):
 
 
 def test_training_learns_what_people_have_called_fraud():
-    """An ordinary kind of payment, which the model finds harmless, was found to be fraud a hundred times."""
+    """A normal kind of payment that the model considers harmless is labelled as fraud 100 times."""
     kind = replace(examples()[-1].features, comes_back=1, refused_day=7)
     judged = [replace(examples()[0], features=kind, pattern=JUDGED, is_judged=True)] * 100
     again = train(interleave_examples(examples(), judged))

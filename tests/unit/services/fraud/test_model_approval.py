@@ -1,4 +1,4 @@
-"""Who may let a model count, and that a file of decisions cannot be bent."""
+"""Tests who may approve a model, and that tampering with the approval file is detected."""
 
 import json
 from pathlib import Path

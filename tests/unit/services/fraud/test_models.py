@@ -1,4 +1,4 @@
-"""Models: the same from the same payments, no other than their name says, and better than rules where they have never been."""
+"""Models are reproducible, match their names, and outperform the rules on unseen data."""
 
 from pathlib import Path
 

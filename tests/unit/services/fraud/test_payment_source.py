@@ -1,4 +1,6 @@
-"""What the books tell features, compared with how the town really lived."""
+"""Compares the payments that feature extraction reads from the books database with the test
+ledger.
+"""
 
 from functools import cache
 
@@ -18,7 +20,9 @@ LOWER = 500_00
 
 @cache
 def lived() -> WaitingTown:
-    """A town where payments waited; then strangers tried, the limit fell, and alice's tier changed."""
+    """Return a ledger with held payments, followed by unauthorized attempts, a lower limit, and a
+    tier change for Alice.
+    """
     found = waiting_town()
     town, alice, bob = found.town, found.alice, found.bob
     town.seal(

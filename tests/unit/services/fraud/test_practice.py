@@ -1,4 +1,6 @@
-"""Practice days: the same from the same seed, in ledger order, and not told apart by the amount."""
+"""Synthetic training data is deterministic per seed, in ledger order, and not separable by
+amount.
+"""
 
 from collections import Counter
 from itertools import pairwise
@@ -45,7 +47,9 @@ def test_every_pattern_of_a_table_happens_and_none_of_the_other(
 
 
 def test_no_amount_gives_a_label_away() -> None:
-    """However a threshold is set, the payments above it are mostly honest, or it finds few of the others."""
+    """For any amount threshold, either most payments above it are legitimate or it catches little
+    fraud.
+    """
     days = generate_payments(3, 20, 400)
     labels = Counter(each.is_fraud for each in days)
     by_amount = sorted(days, key=lambda each: -each.payment.amount_minor)

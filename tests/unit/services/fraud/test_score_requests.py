@@ -1,4 +1,6 @@
-"""The whole way of a score: a node asks the service, the ledger's rule reads what it signed, and people see why."""
+"""A fraud score end to end: a node requests it, the ledger's rule reads the attestation, and
+officers see the reasons.
+"""
 
 from types import SimpleNamespace
 
@@ -32,7 +34,7 @@ from tests.unit.services.fraud.made import strict
 
 @pytest.fixture
 async def bank(tmp_path, monkeypatch):
-    monkeypatch.setattr(score_requests, "ANSWER_S", 600.0)  # a busy machine is no failure
+    monkeypatch.setattr(score_requests, "ANSWER_S", 600.0)  # tolerate a busy machine
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with bank_in(database, ScoreRule(HIGH, none_waits=True)) as found:
         await found.catch_up()
@@ -61,7 +63,7 @@ async def test_a_node_asks_over_http_and_what_has_no_score_waits_as_the_rule_say
             Node(), str(server.make_url("/")), rules,
             lambda: bank.town.now_ms, CollectorRegistry(),
         )  # fmt: skip
-        assert await paid(node) == Status.HELD  # the service has not read the past yet
+        assert await paid(node) == Status.HELD  # the service has not caught up yet
         await bank.catch_up()
         assert await paid(node) == Status.SETTLED
         await node.close()
@@ -152,7 +154,9 @@ async def test_a_payer_of_another_tier_is_compared_with_his_new_limit(bank):
 
 @pytest.mark.parametrize("off_ms", [-365 * 86_400_000, 0])
 async def test_a_clock_that_is_behind_changes_no_score(bank, monkeypatch, off_ms):
-    """The service's own is a year ahead; a node's that is behind gives way to the ledger's time."""
+    """The service's clock is a year ahead. If the node's clock is behind, the ledger's time is used
+    instead.
+    """
     monkeypatch.setattr("time.time_ns", lambda: (bank.town.now_ms + 365 * 86_400_000) * 10**6)
     raw = bank.town.may_wait(bank.alice, bank.bob, 21_00)
     (said,) = await bank.answers.scores([raw], bank.town.now_ms + off_ms)

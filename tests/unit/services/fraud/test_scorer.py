@@ -1,4 +1,6 @@
-"""Scores of a stream: the same in every replay, changed by nobody who asks, and by no bank for another."""
+"""Scores are identical on every replay, and neither score requests nor another bank's payments can
+manipulate them.
+"""
 
 from functools import cache
 
@@ -29,7 +31,9 @@ def marks(scores):
 
 
 def after(watch, payments):
-    """These payments, a second apart, behind all that the watch knows."""
+    """Return these payments one second apart, positioned after everything that the scorer has
+    seen.
+    """
     position, time_ms = watch.memory.position, watch.memory.time_ms
     return [
         replace(each, position=position + at, time_ms=time_ms + 1_000 * at, digest_end=at)
@@ -67,7 +71,7 @@ def test_a_replay_gives_the_same_scores_however_the_stream_is_cut(counts):
         cut.use(counts(), None)
     assert len(found) > 200
     assert marks(whole.take_all(stream())) == marks(found)
-    assert whole.dump() == lived()  # and to score leaves the same as only to remember
+    assert whole.dump() == lived()  # scoring leaves the same state as only recording
 
 
 def test_whoever_probes_for_the_threshold_changes_nothing_but_his_own_next_score():
@@ -105,7 +109,7 @@ def test_a_payment_that_was_never_ordered_is_forgotten():
 
 
 def test_a_bank_that_poisons_the_stream_hides_nothing_at_another_bank_or_from_an_approved_model():
-    """It repeats one kind of theft until its own trees find it usual."""
+    """The bank repeats one kind of theft until its own trees consider it normal."""
 
     def theft(watch, bank):
         return watch.take_all(after(watch, thefts(b"thief %d" % bank, 5, bank)))[-1].score

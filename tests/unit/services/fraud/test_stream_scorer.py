@@ -1,4 +1,6 @@
-"""What the service records: each payment once, whatever ends it, and so that a replay finds the same."""
+"""The fraud service records each payment exactly once despite crashes, and a replay gives the same
+results.
+"""
 
 import asyncio
 import json
@@ -63,7 +65,7 @@ async def test_a_replay_finds_the_same_through_crashes_and_changes_of_the_model(
     await bank.catch_up()
     lost = burst(bank)[-1]
     await bank.catch_up(records=False)
-    await bank.start()  # it died before it had written
+    await bank.start()  # restart before the result was written
     await bank.catch_up()
     assert position(lost) in await bank.notices()
     for counts in (None, strict()):
@@ -130,7 +132,7 @@ async def test_a_saved_watch_goes_on_and_one_that_does_not_fit_is_made_anew(bank
     empty = PaymentScorer().dump()
     assert (
         load_state(file, network, until - 1).dump() == empty
-    )  # the books were restored from a copy
+    )  # the books database was restored from a backup
     assert load_state(file, bytes(32), until).dump() == empty
     assert load_state(tmp_path, network, until).dump() == empty
     file.write_bytes(file.read_bytes()[:-1])
@@ -138,7 +140,7 @@ async def test_a_saved_watch_goes_on_and_one_that_does_not_fit_is_made_anew(bank
 
 
 class Office:
-    """Two people, and a folder of models."""
+    """Two approvers and a model directory."""
 
     def __init__(self, folder):
         self.keys = {name: LocalSigner(name.encode().ljust(32, b".")) for name in ("anna", "ben")}

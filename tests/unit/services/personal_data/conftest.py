@@ -1,4 +1,4 @@
-"""Vaults with keys of both kinds: a file of its own, and a database of a PostgreSQL server."""
+"""Vault fixtures for both key databases: a separate SQLite file and PostgreSQL."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,7 +14,7 @@ __all__ = ["server", "url"]
 
 @pytest.fixture
 def another(url: str, tmp_path: Path) -> Iterator[Callable[[], Vault]]:
-    """Opens the same keys once more, as another process does."""
+    """A function that opens the same key database again, as another process would."""
     opened: list[Vault] = []
 
     def vault() -> Vault:

@@ -1,4 +1,6 @@
-"""Format 1 of the key database is migrated whole, and format 2 is useless without its store."""
+"""A format 1 key database is migrated completely, and a format 2 one is useless without its
+store.
+"""
 
 import pytest
 from sqlalchemy import inspect, text

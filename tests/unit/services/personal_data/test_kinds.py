@@ -1,4 +1,4 @@
-"""No kind of record is forgotten when somebody is shown or erased."""
+"""Every kind of record is included when a data subject's data is exported or erased."""
 
 import re
 from pathlib import Path

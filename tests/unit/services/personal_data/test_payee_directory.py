@@ -1,4 +1,4 @@
-"""The directory of payees: who is found by what, who stands in whose way, and that no bank sees another one's."""
+"""Tests payee directory lookups, conflicts between entries, and isolation between banks."""
 
 import pytest
 from sqlalchemy import select
@@ -30,7 +30,7 @@ NOW_MS = 1_767_600_000_000
 
 @pytest.fixture
 async def store(database):
-    """Runs a function of the directory in a transaction."""
+    """A function that runs a directory operation in a transaction."""
     await database.write(STORE.create_all)
 
     async def run(work, *args, **kwargs):
@@ -67,7 +67,9 @@ async def test_a_payee_is_found_by_all_that_people_type_for_him(store, vault):
 
 
 async def test_nobody_is_guessed(store, vault):
-    """An IBAN that the directory does not have is not taken for its bank, and a bank not for one of its customers."""
+    """An unknown IBAN does not resolve to its bank, and a bank's BIC does not resolve to one of its
+    customers.
+    """
     await put(store, vault, payee_of("Acme", ONE, iban=IBAN, bic="DEUTDEFF"), payee_of("Birch", ROOT, bic="BIRCCHZZ"))  # fmt: skip
     assert await store(account_for, vault, ALDER, bic="DEUTDEFF") is None
     assert await store(account_for, vault, ALDER, iban=SECOND, bic="BIRCCHZZ") is None

@@ -1,4 +1,6 @@
-"""An erased key stays in no file or statistic of the key database, or the erasure says so."""
+"""An erased key remains in no file or statistics of the key database, or else the erasure reports
+it.
+"""
 
 import random
 from contextlib import closing

@@ -1,4 +1,6 @@
-"""What is about somebody opens with his key, from every process, and never again without it."""
+"""A data subject's records can be decrypted with their key from any process, and never without
+it.
+"""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -128,7 +130,9 @@ def test_several_who_meet_somebody_new_at_once_agree_who_he_is(vault, another):
 
 
 async def test_work_on_the_store_asks_the_vault_in_its_midst(vault, server):
-    """As functions of the books do: on PostgreSQL they run in the server's loop, which goes on meanwhile."""
+    """The books service does this. On PostgreSQL such functions run on the server's event loop,
+    which must not block.
+    """
     store = open_database(server.new_database())
     beats = []
 
@@ -274,7 +278,7 @@ async def test_keys_may_lie_in_the_database_of_the_books_themselves(server):
 
 
 def test_nobody_passes_for_erased_because_another_thread_has_made_room(vault, monkeypatch):
-    """One of two keys is remembered, and is forgotten while the other is read."""
+    """One of two keys is cached, and is evicted while the other is being read."""
     first, second, *others = vault.persons([[name_mark(f"Person {n}")] for n in range(5)])
     sealed = vault.seal([first, second], b"text", "message")
     vault.forget()

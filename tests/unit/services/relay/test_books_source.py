@@ -1,4 +1,4 @@
-"""A relay that is started before the books, or beside the wrong ones."""
+"""Tests a relay that starts before the books database exists, or with the wrong database."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Messages, read again by the package `cloudevents`, as a consumer would."""
+"""Parses the relay's messages with the `cloudevents` package, as a consumer would."""
 
 import msgspec
 import pytest

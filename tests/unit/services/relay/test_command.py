@@ -1,4 +1,4 @@
-"""`tallystick relay` as people type it."""
+"""Tests the `tallystick relay` command line."""
 
 import json
 import subprocess

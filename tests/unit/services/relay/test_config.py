@@ -1,4 +1,4 @@
-"""relay.toml as people write it."""
+"""Tests the parsing and validation of relay.toml."""
 
 from pathlib import Path
 
@@ -63,7 +63,9 @@ def test_the_commands_make_both_topics(file: Path) -> None:
 
 
 def test_a_topic_keeps_its_events_unless_somebody_names_a_time(file: Path) -> None:
-    """Kafka's own default is seven days, after which balances can no longer be added up."""
+    """Kafka's default retention is seven days, after which balances could no longer be computed
+    from the topic.
+    """
     file.write_text(LEAST)
     assert "retention.ms=-1 --config retention.bytes=-1" in commands(load_config(file))[0]
     events, _ = _wanted(load_config(file))

@@ -1,4 +1,4 @@
-"""What a relay reads, compared with what the books' own interface tells of the same payments."""
+"""Compares the relay's events with what the books API returns for the same payments."""
 
 from functools import cache
 
@@ -37,7 +37,9 @@ def published(ask: Ask, wanted: EventFilter, payments_max: int = 50) -> list[Eve
 
 
 def told(ask: Ask, viewer: Viewer) -> list[dict[str, object]]:
-    """All lines as streams tell them, without what events leave out."""
+    """Return all lines as the event stream serializes them, without the fields that relay events
+    omit.
+    """
     found, question = [], Question(after=Place(0, 0), newest_first=False, limit=200)
     while question is not None:
         page = ask(entries, viewer, question)
@@ -54,7 +56,7 @@ def test_events_say_what_the_books_interface_says_with_the_same_names(ask: Ask) 
     lines = told(ask, SUPERVISOR)
     assert len(lines) > 300
     for event, line in zip(events, lines, strict=True):
-        if int(line["moved_minor"]) > 0:  # the payee's side never learns what a rule saw
+        if int(line["moved_minor"]) > 0:  # the payee's side never sees AML findings
             line["findings"] = []
         assert event == line | {"findings": tuple(line["findings"])}
 

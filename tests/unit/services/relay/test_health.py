@@ -1,4 +1,4 @@
-"""What people and Prometheus see of a relay."""
+"""Tests the relay's health checks and Prometheus metrics."""
 
 import aiohttp
 
@@ -36,6 +36,6 @@ async def test_a_relay_that_waits_is_not_ready_says_why_and_shows_its_lag_grow()
             assert "tallystick_relay_lag_blocks 5.0" in lines
             progress.waits = ""
             assert (await client.get("/readyz")).status == 200
-            assert (await client.get("/readyz")).status == 200  # the books are away, not the relay
+            assert (await client.get("/readyz")).status == 200  # only the books database is down
     finally:
         await door.stop()

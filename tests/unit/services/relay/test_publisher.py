@@ -1,4 +1,6 @@
-"""A relay between real books and a topic that keeps what is committed, and fails and dies whenever it likes."""
+"""Tests the publisher with a fake transactional topic that fails and crashes at arbitrary
+points.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -23,12 +25,14 @@ BLOCKS = 40
 
 
 class Killed(Exception):
-    """The relay's process is no more."""
+    """Raised to simulate the death of the relay process."""
 
 
 @dataclass
 class Shelf:
-    """What Kafka holds: committed events and the newest position, changed together."""
+    """Fake Kafka state: the committed events and the latest position, which are updated
+    atomically.
+    """
 
     messages: list[Message] = field(default_factory=list)
     position: Position | None = None
@@ -41,7 +45,7 @@ class Shelf:
 
 @dataclass
 class ShelfTopic:
-    """Implements `publisher.Topic`. `fate` is asked before and after each commit, and may raise."""
+    """A fake `publisher.Topic`. `fate` is called before and after each commit, and may raise."""
 
     shelf: Shelf
     fate: Callable[[], None] = lambda: None
@@ -67,7 +71,7 @@ class ShelfTopic:
 
 @cache
 def ledger() -> tuple[Event, ...]:
-    """Forty blocks with up to nine events each."""
+    """Return the events of forty blocks, with up to nine per block."""
     draw = Random(3)
     return tuple(
         Event(_entry(f"{height}-{index}", height), leg)
@@ -83,11 +87,11 @@ def _entry(place: str, height: int) -> Entry:
 
 @dataclass
 class Ledger:
-    """Implements `publisher.Source`; the books come to `height`."""
+    """A fake `publisher.Source` that has indexed blocks up to `height`."""
 
     height: int = BLOCKS
     away: int = 0
-    """Reads that fail before one succeeds."""
+    """The number of reads that fail before one succeeds."""
 
     async def after(self, place: Place, payments_max: int) -> EventBatch:
         if self.away:

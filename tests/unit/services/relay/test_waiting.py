@@ -1,4 +1,6 @@
-"""Topics, streams and webhooks tell the payer's side each step of a payment that waits, and the payee's side only that it was paid."""
+"""Topics, streams and webhooks report every step of a held payment to the payer's side, but only
+settlement to the payee's.
+"""
 
 from tallystick.services.books.api.events import events_after as streamed
 from tallystick.services.books.cursor import Place

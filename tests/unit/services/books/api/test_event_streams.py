@@ -1,4 +1,6 @@
-"""Streams: what has happened, then what happens, without a gap, whoever of both ends restarts."""
+"""Event streams deliver past events and then live ones without gaps, even if the client or server
+restarts.
+"""
 
 import asyncio
 import socket
@@ -23,7 +25,7 @@ T = TypeVar("T")
 
 
 class Street:
-    """A town in which Alice (Alder) and Bob (Birch) pay each other while the server runs."""
+    """A test ledger on which Alice (Alder) and Bob (Birch) pay each other while the server runs."""
 
     def __init__(self, folder: Path, url: str = "", **parts: Any) -> None:
         self.town = Town()
@@ -32,7 +34,9 @@ class Street:
         self.stage = BooksStage(folder, self.town, url, **parts)
 
     def pay(self, *amounts: int, payer: Holder | None = None) -> int:
-        """From Alice to Bob, or back, in one block that the books take in. Its height."""
+        """Pay from Alice to Bob, or the reverse, in one block. Index the block and return its
+        height.
+        """
         payer = payer or self.alice
         payee = self.bob if payer is self.alice else self.alice
         self.town.seal(*(self.town.pays(payer, payee, amount) for amount in amounts))
@@ -135,7 +139,8 @@ def test_a_bank_hears_of_all_its_accounts_and_a_supervisor_of_both_sides(street:
             "-3",
             "3",
         ]
-        # The second side alone carries the id: who leaves between them hears both again.
+        # Only the second side carries the id, so a client that disconnects between them receives
+        # both again.
         assert [each and each.id is not None for each in events] == [False, True, False, True]
 
 
@@ -170,7 +175,7 @@ def test_it_is_the_same_in_both_databases(tmp_path: Path, url: str) -> None:
 
 
 class Database(SqliteDatabase):
-    """One that can be away."""
+    """A database that can be made unavailable."""
 
     away = False
 
@@ -209,12 +214,14 @@ def test_a_foreign_account_is_refused_before_the_stream_begins(street: Street) -
 
 
 def test_whoever_was_told_more_elsewhere_waits_here_and_hears_the_rest(street: Street) -> None:
-    """A server behind the one that he heard last. An EventSource would never come back from a 503."""
+    """The client reconnects to a server that lags its previous one. An EventSource would not
+    reconnect after a 503.
+    """
     ahead = f"{street.town.ledger.height + 1}-1048575"
     with street.listen(street.bob, street.stage.bank(street.bob), "", ahead) as listener:
         assert listener.answer.status == 200
         assert listener.next().id == ahead
-        street.pay(1)  # in the block that he knows already
+        street.pay(1)  # in a block that the client has already seen
         street.pay(2)
         assert amounts(listener, 1) == ["2"]
 
@@ -262,12 +269,13 @@ def test_streams_are_bounded_for_each_principal(
             assert (second.answer.status, event.kind) == (200, "end")
             assert "Close one" in event.document["detail"]
             assert second.next() is None
-        path = f"/v1/accounts/{street.bob.account.hex()}/stream"  # who does not ask for events gets the status
+        # a request that does not accept events gets an HTTP status
+        path = f"/v1/accounts/{street.bob.account.hex()}/stream"
         assert street.stage.get(path, street.stage.bank(street.bob)).status == 429
 
 
 class Line(asyncio.Protocol):
-    """Knows when its transport takes no more."""
+    """A protocol that records when its transport's write buffer is full."""
 
     is_full = False
 
@@ -276,7 +284,9 @@ class Line(asyncio.Protocol):
 
 
 async def test_whoever_does_not_read_costs_little_memory_here_and_in_the_kernel() -> None:
-    """Linux alone would take 4 MB for each client: a thousand of them would end the server's machine."""
+    """By default Linux would buffer 4 MB per client, so a thousand clients would exhaust the
+    server's memory.
+    """
     with socket.create_server(("127.0.0.1", 0)) as nobody_reads:
         transport, line = await asyncio.get_running_loop().create_connection(
             Line, *nobody_reads.getsockname()

@@ -1,4 +1,6 @@
-"""A program reads what a fraud model has noticed and gives verdicts; nothing else that the books answer holds a word of it."""
+"""API clients read fraud alerts and record dispositions. No other response of the books service
+reveals them.
+"""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Accounts, histories and payments over HTTPS, from the blocks of a whole town."""
+"""Accounts, histories and payments over HTTPS, indexed from a complete test ledger."""
 
 from collections.abc import Iterator
 
@@ -138,7 +138,9 @@ def test_a_wrong_question_is_answered_with_what_was_meant(
 
 
 def test_the_disk_under_a_file_of_books_is_watched_as_a_nodes_is(stage: BooksStage) -> None:
-    """Once it is full the books stand still, and their database still answers: only its room tells in time."""
+    """With a full disk, indexing stops but the database still responds. Only the free space metric
+    warns in time.
+    """
     lines = stage.get("/metrics", stage.supervisor).body.decode().splitlines()
     (free,) = [line for line in lines if line.startswith("tallystick_disk_free_bytes")]
     assert float(free.split()[1]) > 0

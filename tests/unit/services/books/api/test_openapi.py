@@ -1,4 +1,6 @@
-"""The books' description is made from the table and models that serve, so it cannot say something else."""
+"""The books service's OpenAPI description is generated from its routes and models, so it matches
+them.
+"""
 
 import re
 from typing import Any

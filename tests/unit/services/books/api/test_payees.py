@@ -1,4 +1,6 @@
-"""The directory of payees over HTTP: what people type is put in or refused by its field, and only its own bank reads and changes it."""
+"""The payee directory API reports invalid input by field, and only the owning bank can read or
+change it.
+"""
 
 import json
 
@@ -24,7 +26,7 @@ def stage(tmp_path, day):
 
 
 def clerk(stage, holder):
-    """Somebody of a bank who may pay as well."""
+    """Return the token of a bank employee who may also submit payments."""
     return stage.token("submit read:own", holder.bank)
 
 

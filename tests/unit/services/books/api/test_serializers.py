@@ -1,4 +1,4 @@
-"""What is written quickly is what the models describe, to the byte."""
+"""The fast serializers produce exactly the same bytes as the models."""
 
 from pathlib import Path
 

@@ -1,4 +1,6 @@
-"""Statements: the same lines in three forms, of any length, and safe in a spreadsheet."""
+"""Statements of any length have the same lines in all three formats and are safe to open in a
+spreadsheet.
+"""
 
 import csv
 import io

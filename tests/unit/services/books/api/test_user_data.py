@@ -1,4 +1,4 @@
-"""What people add to the books: their references, their notes, and who is told of payments."""
+"""Tests the data that users add to the books service: references, notes and webhooks."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ GIVEN_UP = "tallystick_books_webhook_events_given_up"
 
 
 class Shop:
-    """Somebody's HTTPS server on loopback, which keeps what it is told."""
+    """A webhook receiver on loopback HTTPS that records its requests."""
 
     def __init__(self, authority):
         self.told = Queue()

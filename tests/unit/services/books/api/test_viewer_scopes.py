@@ -1,4 +1,4 @@
-"""What a token's scopes let somebody see of the books."""
+"""Tests what each token scope allows a caller to see in the books service."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Books that remember their answers say the same as books that do not, at every height."""
+"""The books service returns the same results with and without its cache, at every height."""
 
 from collections.abc import Callable, Iterator
 from random import Random
@@ -36,7 +36,9 @@ VIEWERS = (
 
 
 def wanted_at(height: int) -> Iterator[PaymentQuery]:
-    """Pages from every end, closed and open, and filters that find much, little and nothing."""
+    """Yield queries in both sort orders, for closed and open ranges, with filters that match many,
+    few or no rows.
+    """
     for newest_first in (True, False):
         page = {"limit": 3 if newest_first else 20, "newest_first": newest_first}
         yield PaymentQuery(**page)
@@ -57,7 +59,7 @@ async def answer(books: Books, work: Callable[..., Any], *args: Any) -> Any:
 
 
 async def questions(books: Books, accounts: list[bytes], height: int) -> list[Any]:
-    """Everything that is asked at one height."""
+    """Run every query at one height and return the results."""
     found = []
     for viewer in (*VIEWERS, Viewer("app", accounts=frozenset(accounts[:2]))):
         for wanted in wanted_at(height):
@@ -73,7 +75,7 @@ async def questions(books: Books, accounts: list[bytes], height: int) -> list[An
 
 
 async def written_step_by_step(database: Database, town: Town, steps: int) -> Any:
-    """Yields each height at which the books stand still for a moment."""
+    """Index the ledger in steps, and yield the height after each step."""
     await database.write(migrate)
     await database.write(initialize_books, town.genesis)
     writer, draw, at = BlockWriter(), Random(steps), 0
@@ -132,7 +134,8 @@ async def test_an_account_that_is_opened_after_somebody_named_it_and_a_new_refer
     before = await same()
     await database.write(writer.write, town.blocks[known:])
     after = await same()
-    assert len(after[6].lines) > len(before[6].lines) + 1  # Birch sees what its customer did before
+    # Birch sees its customer's earlier payments
+    assert len(after[6].lines) > len(before[6].lines) + 1
     line = after[-1].lines[0]
     await database.keep(
         payment_references.store_references, vault, [((alice.account, line.id), "INV-7")], 0

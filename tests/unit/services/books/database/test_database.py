@@ -1,4 +1,4 @@
-"""Both databases keep the same promises, and say in one sentence what the world does to them."""
+"""SQLite and PostgreSQL give the same guarantees and report operational errors in one sentence."""
 
 import asyncio
 import sqlite3
@@ -48,7 +48,9 @@ async def test_a_read_sees_one_state_and_changes_nothing(database: Database) -> 
 
 
 async def test_whoever_only_reads_makes_no_file(tmp_path: Path) -> None:
-    """It would belong to the reader's user, and the books might not write into it."""
+    """The file would belong to the reader's user, and the books service might be unable to write to
+    it.
+    """
     path = tmp_path / "books.sqlite"
     reader, books = SqliteDatabase(path), SqliteDatabase(path)
     with pytest.raises(OperationalError, match="tallystick books run"):
@@ -79,7 +81,7 @@ async def test_only_what_people_add_waits_for_a_standby(server: Server) -> None:
     server.sql("select pg_reload_conf()")
     while server.sql("show synchronous_standby_names") != "away":
         await asyncio.sleep(0.01)
-    server.sql("checkpoint")  # commits wait only once the checkpointer has read the setting, too
+    server.sql("checkpoint")  # commits wait only after the checkpointer has also read the setting
     waiting = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"
     adding = asyncio.create_task(database.keep(sql, "insert into notes values ('added')"))
     while await database.read(sql, waiting) != [(1,)]:
@@ -196,7 +198,7 @@ async def test_a_full_disk_loses_nothing(tmp_path: Path) -> None:
 async def test_the_log_of_sqlite_stays_small_although_somebody_always_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # A read that the machine holds up for a second would count as a long query.
+    # Otherwise a read delayed for a second by a busy machine would count as a long query.
     monkeypatch.setattr("tallystick.services.books.database.LOG_WAIT_MS", 120_000)
     path = tmp_path / "books.sqlite"
     database = SqliteDatabase(path, log_bytes_max=200_000)

@@ -1,4 +1,4 @@
-"""The primary dies, and the server that takes its place lacks the newest blocks: the follower asks for them again."""
+"""After a failover to a server that lacks the latest blocks, the follower fetches them again."""
 
 from tallystick.services.books.database import open_database
 from tests.books.ledgers import random_town

@@ -1,4 +1,6 @@
-"""A URL may name several PostgreSQL servers; the books find the one that they want among them."""
+"""If a URL lists several PostgreSQL servers, the books service selects the one with the required
+role.
+"""
 
 import asyncio
 

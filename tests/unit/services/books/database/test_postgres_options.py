@@ -1,4 +1,4 @@
-"""An address of PostgreSQL may have the options that psql knows: each is followed, changes nothing, or is named at the start."""
+"""Each psql option in a PostgreSQL URL is applied, has no effect, or is reported at startup."""
 
 import socket
 import subprocess
@@ -81,7 +81,7 @@ async def test_a_text_that_postgresql_cannot_hold_is_refused_and_not_an_error_of
 
 @contextmanager
 def pgbouncer(server: Server, settings: str) -> Iterator[int]:
-    """Its port, once it answers."""
+    """Start PgBouncer and yield its port once it responds."""
     port = free_base_port(1)
     file = server.folder / f"pgbouncer-{port}.ini"
     file.write_text(
@@ -119,7 +119,9 @@ async def test_behind_pgbouncer_the_books_say_what_is_wrong(server: Server) -> N
 
 
 def test_a_statement_that_another_connection_has_points_to_pgbouncer_too() -> None:
-    """As it comes where PgBouncer was told to ignore our settings, and goes on to share connections."""
+    """These errors occur if PgBouncer is configured to ignore our settings and still shares
+    connections.
+    """
     assert postgres_error_message(InvalidSQLStatementNameError("")) == POOLED
     assert postgres_error_message(DuplicatePreparedStatementError("")) == POOLED
 

@@ -1,4 +1,6 @@
-"""Analysts read the books with any SQL client: the views say what the contracts say, and an analyst sees nothing else."""
+"""The SQL views for analysts match the ledger's state, and an analyst's role can read nothing
+else.
+"""
 
 import re
 from pathlib import Path
@@ -91,7 +93,7 @@ async def test_an_analyst_reads_the_views_and_nothing_else_also_after_a_rebuild(
     database = open_database(url)
     await filled_books(database, town.town)
     server.sql("CREATE ROLE analyst LOGIN")
-    await database.write(initialize_books, town.town.genesis)  # the next start
+    await database.write(initialize_books, town.town.genesis)  # simulate a restart
     analyst = open_database(url.replace("postgres@", "analyst@"))
     count = await analyst.read(rows, "SELECT count(*) FROM v1_payments")
     assert count != [(0,)]

@@ -1,4 +1,4 @@
-"""No question of Ethereum's clients reads a large table from end to end, in either database."""
+"""No Ethereum JSON-RPC query does a full scan of a large table, in either database."""
 
 import pytest
 

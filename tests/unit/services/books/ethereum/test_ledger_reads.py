@@ -1,4 +1,4 @@
-"""What the books tell in Ethereum's words is what the ledger did, and only what the caller may see."""
+"""Ethereum JSON-RPC results match the ledger and include only what the caller may see."""
 
 from typing import Any
 
@@ -67,7 +67,9 @@ async def test_a_payment_is_found_by_its_digest(books: Books, day: Everyday) -> 
 async def test_what_a_stranger_had_ordered_is_no_payment(
     books: Books, day: Everyday, code: str
 ) -> None:
-    """Anybody can sign anybody's payment with a wrong key. The right one may still come."""
+    """Anyone can sign another account's payment with the wrong key. The correctly signed one may
+    still arrive.
+    """
     digest = outcome_at(day, code).digest
     assert await ask(books, EVERYTHING, "payment", digest) is None
     assert digest not in [
@@ -152,7 +154,8 @@ async def test_a_payment_that_waited_has_its_event_where_it_settled(database: Da
 
 async def test_receipts_are_proven_to_those_who_may_have_them(books: Books, day: Everyday) -> None:
     settled, rejected = (day.places[each] for each in ("SETTLED", "INSUFFICIENT_FUNDS"))
-    # Bob pays Alice: what did not settle is for his side alone, and apps of single accounts get no receipts.
+    # Bob pays Alice. Only his side sees unsettled payments, and single-account apps get no
+    # receipts.
     for viewer, sees in (
         (EVERYTHING, 2),
         (Viewer("birch", participant=BIRCH), 2),
@@ -182,7 +185,7 @@ async def test_nobody_sees_more_than_his_token_says(books: Books, day: Everyday)
     cedar = Viewer("cedar", participant=CEDAR)
     assert list(await ask(books, cedar, "transfers", Wanted(0, height))) == []
     assert await ask(books, cedar, "payment", settled) is None
-    # Bob pays Alice: what did not settle is for his side alone.
+    # Bob pays Alice. Only his side sees unsettled payments.
     for viewer, sees in (
         (Viewer("birch", participant=BIRCH), True),
         (Viewer("bob", accounts=frozenset({day.bob.account})), True),

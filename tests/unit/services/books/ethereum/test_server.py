@@ -1,4 +1,4 @@
-"""The web3 server at its edge: who may ask, what a bad request is told, and that no token reaches the log."""
+"""Tests the web3 server's authorization and error responses, and that tokens are never logged."""
 
 import json
 from collections.abc import Iterator
@@ -36,7 +36,7 @@ def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[B
 
 @pytest.fixture(scope="module")
 def door(stage: BooksStage) -> Iterator[Edge]:
-    """In the same process as the stage's own server, with the same books."""
+    """A web3 server that shares the process and the database of the stage's API server."""
 
     async def start() -> tuple[ApiServer, int]:
         app = make_app(

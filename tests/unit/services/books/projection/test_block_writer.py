@@ -1,4 +1,4 @@
-"""Certified blocks become rows: every balance is the contracts' own, at every height."""
+"""Certified blocks are written as rows, and every balance matches the ledger's at every height."""
 
 import pytest
 from sqlalchemy import select
@@ -10,7 +10,7 @@ from tests.books.ledgers import filled_books, random_town
 
 
 def balances_at(look: ReadSnapshot, height: int) -> dict[tuple[bytes, str], int]:
-    """Of every account and asset, after the last entry up to this height."""
+    """Return the balance of every account and asset as of `height`."""
     tables = look.tables
     entries, accounts, assets = tables.entries, tables.accounts, tables.assets
     rows = look.connection.execute(

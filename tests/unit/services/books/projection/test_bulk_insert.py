@@ -1,4 +1,4 @@
-"""Rows go in many at a time, and are all there, or none is."""
+"""Bulk inserts write either all rows or none."""
 
 import pytest
 from sqlalchemy import Connection, select

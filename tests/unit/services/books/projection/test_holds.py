@@ -1,4 +1,6 @@
-"""The books of payments that wait: the money is out of the payer's account at once, and the payee's only at the end."""
+"""Indexing of held payments: the payer is debited immediately, and the payee is credited only on
+settlement.
+"""
 
 import pytest
 from sqlalchemy import select
@@ -15,7 +17,7 @@ from tests.books.waiting import waiting_town
 
 
 def balances_at(look: ReadSnapshot, height: int) -> dict[bytes, int]:
-    """What each account has in USD after this block."""
+    """Return each account's USD balance after the block at `height`."""
     entries, accounts = look.tables.entries, look.tables.accounts
     rows = look.connection.execute(
         select(accounts.c.account, entries.c.balance_minor)

@@ -1,4 +1,6 @@
-"""Sums may be larger than the largest amount, since the same money moves again and again: none of them ends at 2**63."""
+"""Totals do not overflow at 2**63. They can exceed the largest amount because the same money moves
+repeatedly.
+"""
 
 from msgspec.structs import replace
 
@@ -13,7 +15,9 @@ LARGE_MINOR = 9 * 10**18
 
 
 def rich_town() -> Town:
-    """All the money that can exist of an asset goes from one bank to another and back, and once more."""
+    """Return a ledger on which nearly the maximum supply of an asset moves between two banks three
+    times.
+    """
     genesis = town_genesis()
     assets = tuple(replace(each, supply_cap_minor=AMOUNT_MINOR_MAX) for each in genesis.assets)
     rules = tuple(replace(each, limit_minor=AMOUNT_MINOR_MAX) for each in genesis.rules)
@@ -21,7 +25,7 @@ def rich_town() -> Town:
     alder, birch = town.root(ALDER), town.root(BIRCH)
     town.seal(town.issues(alder, LARGE_MINOR, "JPY"))
     for payer, payee in ((alder, birch), (birch, alder), (alder, birch)):
-        town.now_ms += 26 * 3_600_000  # the limit for 24 hours is as large as one payment
+        town.now_ms += 26 * 3_600_000  # the 24-hour limit allows only one such payment
         (outcome,) = town.seal(town.pays(payer, payee, LARGE_MINOR, "JPY"))
         assert outcome.status == 1
     return town

@@ -1,4 +1,6 @@
-"""What payments name, rightly or wrongly: accounts, codes, addresses; and who may write."""
+"""Indexing of the valid and invalid accounts, codes and addresses in payments, and which writer may
+write.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -26,7 +28,7 @@ def account_row(look: ReadSnapshot, account: bytes) -> dict[str, object]:
 
 
 def spenders_of(look: ReadSnapshot, account: bytes) -> set[bytes]:
-    """Addresses that can spend from it alone."""
+    """Return the addresses that can spend from the account with a single signature."""
     keys, accounts = look.tables.keys, look.tables.accounts
     found = select(keys.c.address).join_from(keys, accounts, keys.c.account == accounts.c.number)
     return set(look.connection.scalars(found.where(accounts.c.account == account)))
@@ -35,7 +37,7 @@ def spenders_of(look: ReadSnapshot, account: bytes) -> set[bytes]:
 async def test_an_account_that_was_named_too_early_is_known_once_it_is_opened(
     database: Database,
 ) -> None:
-    future = everyday().alice.account  # the ledger gives the same account in the same town
+    future = everyday().alice.account  # account ids are deterministic
     town = Town()
     root = town.root(ALDER)
     town.seal(town.issues(root, 10_00), town.pays(root, future, 1_00))

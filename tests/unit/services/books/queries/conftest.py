@@ -1,4 +1,4 @@
-"""Filled books to ask, in each kind of database, one for all tests of a module."""
+"""Populated books databases of each engine, shared by all tests of a module."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
@@ -14,11 +14,11 @@ from tests.books.keys import new_vault
 from tests.books.ledgers import Town, filled_books
 
 Ask = Callable[..., Any]
-"""`ask(history, viewer, …)`: what `Books.ask` answers."""
+"""`ask(history, viewer, …)` returns the result of `Books.ask`."""
 
 
 class Filled:
-    """The books of one town."""
+    """A books database populated from one test ledger."""
 
     def __init__(self, town: Town, url: str, vault: Vault) -> None:
         self._runner = asyncio.Runner()
@@ -32,11 +32,11 @@ class Filled:
         return self._runner.run(self.books.ask(work, *args))
 
     def run(self, asking: Coroutine[Any, Any, Any]) -> Any:
-        """What several questions to `books` lead to."""
+        """Run a coroutine that queries `books`, and return its result."""
         return self._runner.run(asking)
 
     def write(self, work: Callable[[Any], None]) -> None:
-        """`work(connection)`, kept."""
+        """Run `work(connection)` in a transaction and commit it."""
         self._runner.run(self._database.write(work))
 
     def close(self) -> None:
@@ -49,7 +49,7 @@ class Filled:
 def filled(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Filled]:
-    """The books of the module's own `town()`."""
+    """A books database populated from the test module's `town()`."""
     folder: Path = tmp_path_factory.mktemp("books")
     url = f"sqlite:///{folder / 'books.sqlite'}"
     if request.param == "postgresql":
@@ -61,5 +61,5 @@ def filled(
 
 @pytest.fixture(scope="module")
 def ask(filled: Filled) -> Ask:
-    """Asks them."""
+    """A function that queries the populated database."""
     return filled.ask

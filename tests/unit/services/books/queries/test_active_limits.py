@@ -1,4 +1,4 @@
-"""The books follow what people change: limits, tiers and new assets are those of the ledger, at once."""
+"""The books service immediately reflects changes to limits, tiers and assets on the ledger."""
 
 from sqlalchemy import Connection, select
 
@@ -17,7 +17,9 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 
 
 def changed_town() -> tuple[Town, Holder]:
-    """Alice tries to pay in pounds before there are any, then gets some, a higher tier and another limit."""
+    """Return a ledger on which Alice tries to pay in GBP before it exists, then gets GBP, a higher
+    tier and a new limit.
+    """
     town = Town()
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.raise_level()

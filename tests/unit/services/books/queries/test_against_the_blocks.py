@@ -1,4 +1,6 @@
-"""What the books answer, compared with a plain reading of the same blocks, on SQLite and on PostgreSQL."""
+"""Compares query results with a simple model built from the same blocks, on SQLite and
+PostgreSQL.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -35,7 +37,7 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 
 @dataclass(frozen=True)
 class Entry:
-    """One side of one payment, as the blocks say."""
+    """One side of one payment, as read from the blocks."""
 
     place: Place
     time_ms: int
@@ -55,7 +57,7 @@ def town() -> Town:
 
 @cache
 def book() -> tuple[Entry, ...]:
-    """Every entry of the town, by adding up."""
+    """Return every entry of the test ledger, with running balances."""
     held: dict[tuple[bytes, str], int] = {}
     found = []
     for block in town().blocks:
@@ -79,7 +81,7 @@ def book() -> tuple[Entry, ...]:
 
 
 def people() -> list[bytes]:
-    """The customers, the busiest first."""
+    """Return the customers' accounts, busiest first."""
     known = {account for changes in town().changed for account in changes}
     return sorted(known, key=lambda one: -sum(entry.account == one for entry in book()))
 
@@ -95,7 +97,7 @@ def same(line: Line, entry: Entry) -> bool:
 def all_lines(
     ask: Ask, question: Callable[..., Any], *args: Any, wanted: PaymentQuery
 ) -> list[Any]:
-    """Every page, one after the other."""
+    """Return the lines of all pages of a query."""
     found: list[Any] = []
     following: PaymentQuery | None = wanted
     while following is not None:
@@ -127,7 +129,7 @@ def test_a_history_is_whole_whatever_the_size_of_its_pages(ask: Ask) -> None:
 
 
 def filters() -> Iterator[tuple[str, PaymentQuery, Callable[[Entry], bool]]]:
-    """A wish, and what it means of an entry."""
+    """Yield each filter's name, its query, and the equivalent predicate on entries."""
     other = people()[1]
     times = [block.header.time_ms for block in town().blocks]
     early, late = times[len(times) // 3], times[2 * len(times) // 3]

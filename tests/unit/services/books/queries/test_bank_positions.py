@@ -1,4 +1,4 @@
-"""What whole banks hold, and which accounts have the most, compared with adding up every account at every height."""
+"""Compares bank positions and largest accounts with sums over every account at every height."""
 
 from collections import Counter
 from functools import cache
@@ -33,7 +33,7 @@ def town() -> Town:
 
 
 def added_up(look: ReadSnapshot) -> Counter[tuple[int, str]]:
-    """(bank, asset) → the sum over its accounts, one by one."""
+    """Return the balance per (bank, asset), summed account by account."""
     found: Counter[tuple[int, str]] = Counter()
     for known in accounts_of(look, SUPERVISOR, limit=200):
         for held in balances(look, SUPERVISOR, known.account, look.as_of.height):
@@ -42,7 +42,9 @@ def added_up(look: ReadSnapshot) -> Counter[tuple[int, str]]:
 
 
 def times() -> list[int]:
-    """The ends of some quarters of an hour within the town's life, and a time after it."""
+    """Return several quarter-hour boundaries within the test ledger's history, and one time after
+    it.
+    """
     last = town().now_ms
     return [*range(START_MS + QUARTER_MS, last, (last - START_MS) // 7 // QUARTER_MS * QUARTER_MS), last + QUARTER_MS]  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""The day of the banks, and the limits of their customers, compared with adding everything up."""
+"""Compares banks' daily totals and customers' limit usage with sums over all payments."""
 
 from collections import defaultdict
 from functools import cache
@@ -30,7 +30,9 @@ HOUR_MS = 3_600_000
 
 @cache
 def town() -> Town:
-    """Two days; then one customer comes close to her limit, and another pays by a time that he names."""
+    """Return two days of payments, after which one customer nears their limit and another pays with
+    a deadline.
+    """
     lived = random_town(21, blocks=30, payments=25, customers=9, pause_ms=2 * HOUR_MS)
     alice, bob = lived.open(ALDER), lived.open(BIRCH)
     lived.seal(lived.issues(alice, 30_000_00), lived.issues(bob, 30_000_00))
@@ -43,7 +45,9 @@ def town() -> Town:
 
 
 def transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
-    """(time, payment, the payer's bank, the payee's, reason) of each, in ledger order."""
+    """Return (time, payment, payer's bank, payee's bank, reason) for each transfer, in ledger
+    order.
+    """
     found = []
     for block in town().blocks:
         for raw, leaf in zip(block.bodies, block.outcomes, strict=True):
@@ -56,7 +60,7 @@ def transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
 
 
 def quarter_after(share: float) -> int:
-    """The beginning of a quarter of an hour within the town's days."""
+    """Return the start of the quarter hour at the fraction `share` of the test ledger's history."""
     return int(START_MS + share * (town().now_ms - START_MS)) // 900_000 * 900_000
 
 

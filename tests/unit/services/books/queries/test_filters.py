@@ -1,4 +1,4 @@
-"""What may be asked for, at its bounds and over them."""
+"""Tests query filters at and beyond their limits."""
 
 from typing import Any
 

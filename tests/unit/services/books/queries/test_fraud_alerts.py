@@ -1,4 +1,4 @@
-"""What a fraud model has noticed: who sees it, what stays on the list, and what people have said. In both databases."""
+"""Fraud alert queries in both databases: visibility, which alerts stay listed, and dispositions."""
 
 from dataclasses import replace
 
@@ -43,7 +43,7 @@ STRANGERS = {
     "nobody": Viewer("operator"),
 }
 ALDERS = ["waits", "let go", "of carol", "at home", "abroad", "yesterday"]
-"""Its high notices, the newest first."""
+"""Alder's high-score alerts, newest first."""
 
 
 def town():
@@ -231,7 +231,7 @@ def test_the_service_is_silent_or_behind_only_beyond_its_bounds(filled, ask):
 
     assert (ask(is_behind, BEHIND_MS), ask(is_behind, BEHIND_MS + 1)) == (False, True)
     filled.write(lambda connection: STORY.write_health(connection, height=10**6))
-    assert not ask(is_behind, 0)  # as on a replica that lags
+    assert not ask(is_behind, 0)  # as on a lagging replica
 
 
 def test_a_store_without_the_tables_has_nothing_to_tell(filled, ask):

@@ -1,5 +1,6 @@
-"""Every change of a limit, a tier, an asset or a role is told with what it was before, who signed it and since when; and any past day shows what
-was true then."""
+"""Each change of a limit, tier, asset or role is reported with its previous value, signer and
+start. Past days show past values.
+"""
 
 import pytest
 
@@ -28,12 +29,15 @@ SUPERVISOR = Viewer("supervisor", everything=True)
 DAY_MS = 86_400_000
 PEOPLE: dict[str, Holder] = {}
 NOONS: list[int] = []
-"""When each of the town's days was over."""
+"""The end time of each day of the test ledger."""
 
 
 def town() -> Town:
-    """Three days: on the first Alice comes near her limit, on the second it is lowered, on the third lowered again, and she gets another
-    tier, there are pounds, and compliance goes to Birch."""
+    """Return a ledger with three days of governance changes.
+
+    On day 1, Alice nears her limit. On day 2, the limit is lowered. On day 3, it is lowered again,
+    her tier changes, GBP is added, and Birch gets the compliance role.
+    """
     lived = Town()
     alice, bob = lived.open(ALDER), lived.open(BIRCH)
     PEOPLE.update(alice=alice, bob=bob)
@@ -64,7 +68,7 @@ def _next_day(lived: Town) -> None:
 
 
 def then(look: ReadSnapshot, day: int, work, *arguments):  # type: ignore[no-untyped-def]
-    """What `work` answers about the end of a day."""
+    """Return the result of `work` as of the end of a day."""
     return work(as_of(look, NOONS[day]), *arguments)
 
 

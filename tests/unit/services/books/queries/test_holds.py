@@ -1,4 +1,4 @@
-"""Cases: what waits for a person, who decided what, and who may know of it."""
+"""Queries for held payments: what awaits review, who decided what, and who may see it."""
 
 from dataclasses import replace
 
@@ -65,7 +65,9 @@ async def test_a_past_day_shows_what_waited_then(database: Database) -> None:
 
 
 async def test_every_list_says_the_same_of_money_that_waits(database: Database) -> None:
-    """The payer's account loses it at the beginning. At the end it comes back, or nothing more is lost."""
+    """The payer is debited when the hold starts. When it ends, the money is returned or nothing
+    more is debited.
+    """
     stage = waiting_town()
     books = await filled_books(database, stage.town)
     alice, all_of_it = stage.alice.account, PaymentQuery(limit=200)
@@ -106,7 +108,7 @@ async def test_who_may_know_of_a_case(
     for case in found:
         assert bool(case.payment.findings) == findings
         assert (case.usual is not None) == usual
-        assert case.payment.reason is RejectReason.A_PERSON_DECIDES  # whichever rule asked
+        assert case.payment.reason is RejectReason.A_PERSON_DECIDES  # the same for every rule
 
 
 async def test_what_a_payer_usually_does_is_told_beside_the_case(database: Database) -> None:
@@ -118,7 +120,7 @@ async def test_what_a_payer_usually_does_is_told_beside_the_case(database: Datab
     *_, case = (await books.ask(waiting, OFFICER)).cases
     usual = case.usual
     assert usual is not None
-    # With the one that a person let go.
+    # Includes the payment that a reviewer released.
     assert (usual.payments, usual.typical_minor, usual.to_this_payee) == (4, 2_00, 4)
     assert usual.largest_minor == CAP_MINOR + 1
 

@@ -1,4 +1,4 @@
-"""Who votes, and what is wrong."""
+"""Tests the queries for validator status and alerts."""
 
 from dataclasses import dataclass, field
 
@@ -18,7 +18,9 @@ BANK = Viewer("a bank", participant=2)
 
 
 async def test_members_come_with_the_newest_block_that_each_signed(database: Database) -> None:
-    """The members of the last epoch; two of these six have never signed, since four votes are a quorum."""
+    """Lists the latest epoch's validators. Two of the six have never signed, because four votes
+    form a quorum.
+    """
     town = kept().town
     books = await filled_books(database, town)
     found = await books.ask(members, BANK)
@@ -48,7 +50,7 @@ async def test_alarms_are_open_until_they_end_and_for_the_supervisor_alone(
 
 @dataclass
 class Told:
-    """Nodes that say what the test wants; None: silence."""
+    """Fake nodes that report the given heights. None means no response."""
 
     heights: dict[str, int | None]
     halted: str | None = None
@@ -72,7 +74,8 @@ async def test_each_member_says_itself_how_it_is(database: Database) -> None:
     books = await filled_books(database, random_town(1, blocks=1))
     unasked = await books.ask(members, BANK)
     assert {each.state for each in unasked} == {MemberState.UNKNOWN}
-    assert [each.is_up for each in unasked] == [True, True, True, False]  # as their votes tell
+    # inferred from their votes
+    assert [each.is_up for each in unasked] == [True, True, True, False]
 
     level = {f"node-{each}": 100 - each for each in range(4)}
     await NodeMonitor(database, Told(dict(level)), lambda: 1_000).round()
@@ -91,5 +94,6 @@ async def test_each_member_says_itself_how_it_is(database: Database) -> None:
 
     await NodeMonitor(database, Told({"node-1": 120}), lambda: 9_000).round()
     found = await books.ask(members, BANK)
-    assert [each.state for each in found].count(MemberState.UNKNOWN) == 3  # not in network.json now
+    # no longer in network.json
+    assert [each.state for each in found].count(MemberState.UNKNOWN) == 3
     assert (found[1].state, found[1].sentence) == (MemberState.LEVEL, "")

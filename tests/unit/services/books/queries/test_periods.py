@@ -1,4 +1,4 @@
-"""Days of the network's own time zone as blocks, and how people write them."""
+"""Parses periods and maps days in the network's time zone to block ranges."""
 
 from datetime import datetime
 from functools import cache
@@ -25,7 +25,7 @@ def at_ms(text: str, zone: ZoneInfo) -> int:
 MOMENTS = (
     "2026-03-28T23:59:59.500",
     "2026-03-29T00:00",
-    "2026-03-29T23:59:59.500",  # a day of 23 hours
+    "2026-03-29T23:59:59.500",  # a 23-hour day
     "2026-03-30T00:00",
     "2026-04-01T12:00",
 )
@@ -33,7 +33,7 @@ MOMENTS = (
 
 @cache
 def town() -> Town:
-    """One block at each of the moments, in Zurich."""
+    """Return a ledger with one block at each of `MOMENTS`, in Zurich time."""
     lived, (first, *later) = Town(), MOMENTS
     lived.now_ms = at_ms(first, ZURICH) - 500
     alice = lived.open(ALDER)

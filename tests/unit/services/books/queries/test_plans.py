@@ -1,4 +1,6 @@
-"""No question reads a large table from one end to the other, in neither database: the plans of all statements that answers are made of."""
+"""Checks the plan of every query's statements: none does a full scan of a large table, in either
+database.
+"""
 
 import json
 import re
@@ -50,11 +52,11 @@ WANTED = {
     "reason": PaymentQuery(reason=RejectReason.ROLLING_TOTAL),
     "id": PaymentQuery(id=b"\x07" * 32),
 }
-"""Every way to ask for a page."""
+"""Every kind of page query."""
 
 
 def questions() -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
-    """(name, function, arguments) of everything that is asked."""
+    """Yield (name, function, arguments) for every query."""
     until_ms = START_MS + 2 * DAY_MS
     for viewer in (SUPERVISOR, BANK, CUSTOMER):
         who = viewer.name
@@ -72,7 +74,7 @@ def questions() -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
             (viewer, Place(*STORY.places["SETTLED"])),
         )
         yield f"usage for {who}", queries.usage, (viewer, ALICE)
-        if viewer is not CUSTOMER:  # who hears nothing of limits
+        if viewer is not CUSTOMER:  # customers cannot see limits
             yield f"near limits for {who}", queries.near_limits, (viewer,)
             yield f"positions for {who}", queries.positions, (viewer,)
         yield f"flows for {who}", queries.flows, (viewer, START_MS, until_ms)
@@ -118,7 +120,7 @@ def test_a_whole_read_would_be_noticed(ask: Ask) -> None:
 def whole_reads(
     look: ReadSnapshot, work: Callable[..., Any], arguments: tuple[Any, ...]
 ) -> list[str]:
-    """What the plans say of the question's statements, where they go through a whole large table."""
+    """Return the plan steps in which the query's statements scan an entire large table."""
     connection, said = look.connection, []
 
     def hear(_: Any, __: Any, statement: str, parameters: Any, *___: Any) -> None:
@@ -144,14 +146,16 @@ def _sqlite(
 def _postgres(
     connection: Connection, statement: str, parameters: Any, large: re.Pattern[str]
 ) -> Iterator[str]:
-    """The tables are small here, so the planner is told not to read them whole if there is any other way."""
+    """Yield PostgreSQL's full scans. Sequential scans are disabled because the planner would prefer
+    them for small tables.
+    """
     connection.execute(text("SET LOCAL enable_seqscan = off"))
     plan = connection.exec_driver_sql(f"EXPLAIN (FORMAT JSON) {statement}", parameters).scalar_one()
     steps = [(json.loads(plan) if isinstance(plan, str) else plan)[0]["Plan"]]
     while steps:
         step = steps.pop()
         below = step.get("Plans", ())
-        if step["Node Type"] == "Limit":  # the first rows in an index's order, such as for min()
+        if step["Node Type"] == "Limit":  # reads only the first rows of an index, as for min()
             below = [each for each in below if "Scan" not in each["Node Type"] or "Filter" in each]
         steps += below
         reads = "Scan" in step["Node Type"] and large.search(step.get("Relation Name", ""))

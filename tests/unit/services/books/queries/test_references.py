@@ -1,4 +1,4 @@
-"""A payment is found by whatever its payer called it, and by those alone who may know."""
+"""A payment can be found by its payer's reference, but only by authorized viewers."""
 
 from functools import cache
 
@@ -32,9 +32,9 @@ def lived() -> tuple[Town, Holder, Holder]:
     )
     thief = Holder(alice.account, alice.bank, bob.key)
     town.seal(
-        town.pays(alice, bob, 5_00, payment_id=b"\x66" * 32),  # the id is taken
-        town.pays(thief, bob, 6_00, payment_id=b"\x55" * 32),  # by somebody without her keys
-        town.pays(bob, alice, 1_00, payment_id=b"\x66" * 32),  # his own id of the same bytes
+        town.pays(alice, bob, 5_00, payment_id=b"\x66" * 32),  # the id is already used
+        town.pays(thief, bob, 6_00, payment_id=b"\x55" * 32),  # not signed with Alice's keys
+        town.pays(bob, alice, 1_00, payment_id=b"\x66" * 32),  # same id, different account
     )
     return town, alice, bob
 

@@ -1,4 +1,4 @@
-"""Every refusal says what to do now."""
+"""Every rejection reason comes with advice on what to do next."""
 
 import pytest
 
@@ -23,9 +23,7 @@ USD, YEN = Asset("USD", 2), Asset("JPY", 0)
 @pytest.mark.parametrize("reason", [each for each in RejectReason if each.on_ledger])
 def test_every_reason_of_the_ledger_has_words_of_its_own(reason: RejectReason) -> None:
     advice = advice_for(reason, Status.REJECTED)
-    assert not advice.do.startswith(
-        "Correct the problem"
-    )  # what is said of a reason that is not known here
+    assert not advice.do.startswith("Correct the problem")  # the fallback for unknown reasons
     assert advice.do.endswith(".")
     assert not advice.title.endswith(".")
     assert reason.code not in advice.title + advice.do

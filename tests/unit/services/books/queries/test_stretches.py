@@ -1,4 +1,4 @@
-"""The sums of an account with more entries than anybody reads one by one: the same as if all were read."""
+"""For accounts with many entries, totals from precomputed ranges equal the sum of all entries."""
 
 from collections.abc import Iterator
 from functools import cache
@@ -26,7 +26,7 @@ def town() -> Town:
 
 @pytest.fixture(scope="module", autouse=True)
 def short_stretches() -> Iterator[None]:
-    """Of 8 entries, so that an ordinary town has many."""
+    """Use ranges of 8 entries, so that a small test ledger has many of them."""
     with pytest.MonkeyPatch.context() as patch:
         for module in (block_writer, row_builder):
             patch.setattr(module, "CHUNK_ENTRIES", 8)

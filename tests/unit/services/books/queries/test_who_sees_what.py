@@ -1,4 +1,6 @@
-"""Every question, asked by every kind of viewer: `visibility.VISIBLE_DETAILS` holds for answers, searches and sums, and refusals tip nobody off."""
+"""Runs every query as every kind of viewer. Results, searches and totals obey `visibility.SEEN`,
+and errors leak nothing.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -50,7 +52,9 @@ def town() -> Town:
 
 
 def viewers() -> dict[str, Viewer]:
-    """All kinds. Alice of Alder Bank pays Bob of Birch & Sons; Carol and Cedar Bank have no part in it."""
+    """Return every kind of viewer. Alice (Alder Bank) pays Bob (Birch & Sons); Carol and Cedar Bank
+    are not involved.
+    """
     alice, bob, carol = (each.account for each in (play().alice, play().bob, play().carol))
     return {
         "supervisor": Viewer("s", everything=True),
@@ -100,11 +104,11 @@ def test_questions_about_an_account_are_for_those_whose_it_is(ask: Ask, kind: st
     may = kind in {"supervisor", "payer's bank", "payer", "a bank's token for one account"}
     for question, more in questions:
         if may:
-            # What a rule sees is not for the customer, although the account is his.
+            # Customers cannot see AML usage, even for their own account.
             said = bool(ask(question, viewer, account, *more))
             assert said == (question is not usage or not viewer.is_customer)
             continue
-        for asked in (account, b"\x77" * 20):  # whether there is such an account or not
+        for asked in (account, b"\x77" * 20):  # whether or not the account exists
             with pytest.raises(Refused) as refused:
                 ask(question, viewer, asked, *more)
             assert refused.value.reason is RejectReason.FOREIGN_ACCOUNT
@@ -148,7 +152,8 @@ def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str
             )
             assert found.findings == (whole.findings if PaymentDetail.FINDINGS in shown else ())
             assert listed.get(place, found) == found
-    # An account's own token lists what moved money or was to; that its bank opened it stands with the bank.
+    # An account's token lists only transactions with an amount. The account's opening is listed
+    # under the bank.
     assert {place for place in listed if listed[place].asset} == {
         place for place in seen if ask(payment, viewer, place).asset
     }
@@ -205,7 +210,7 @@ def test_sums_over_banks_are_for_supervisors_and_for_each_bank_its_own(ask: Ask,
 def test_a_payee_and_his_bank_hear_nothing_that_a_refused_payment_could_change(
     tmp_path: Any,
 ) -> None:
-    """Two ledgers that differ in refused payments alone give them the same answers."""
+    """Two ledgers that differ only in rejected payments give the payee's side identical results."""
     said = []
     for refused in (False, True):
         lived = Town()

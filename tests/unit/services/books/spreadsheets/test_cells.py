@@ -1,4 +1,6 @@
-"""Text stays text, whatever separates the columns; numbers and times are written as their reader's spreadsheet takes them."""
+"""Text cells stay text with any delimiter, and numbers and times use the format of the reader's
+spreadsheet.
+"""
 
 from pathlib import Path
 from zoneinfo import ZoneInfo

@@ -1,4 +1,6 @@
-"""Files that people save open in a real spreadsheet as they are, also with German settings: amounts are numbers, times dates, text is text."""
+"""Exported files open in LibreOffice with correct number, date and text cells, including in a
+German locale.
+"""
 
 import csv
 import io

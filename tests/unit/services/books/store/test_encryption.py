@@ -1,4 +1,6 @@
-"""What earlier releases kept in plain texts is sealed when this one starts, and nothing of it stays in the file."""
+"""Plaintext stored by earlier releases is encrypted at startup, and no trace of it remains in the
+file.
+"""
 
 import pytest
 from alembic import command
@@ -17,7 +19,7 @@ MANY = 6_000
 
 
 def old_books(connection):
-    """As release 96f61fa wrote them: a table of its form, with its rows."""
+    """Create tables and rows as release 96f61fa wrote them."""
 
     def write(table, **row):
         names = ", ".join(f'"{name}"' for name in row)
@@ -102,13 +104,13 @@ async def test_no_plain_text_stays_in_a_file_not_even_a_deleted_one(tmp_path, va
 
 
 def held(folder, texts):
-    """Which texts stand in any file of a folder."""
+    """Return those of `texts` that occur in any file of the directory."""
     content = b"".join(path.read_bytes() for path in folder.iterdir() if path.is_file())
     return [each for each in texts if each in content]
 
 
 async def test_a_file_is_written_anew_once(tmp_path):
-    """For a large one it takes minutes."""
+    """Rewriting a large file takes minutes."""
     database = open_database(f"sqlite:///{tmp_path}/books.sqlite")
     await database.write(migrate)
     await database.sweep()

@@ -1,4 +1,6 @@
-"""What people have added keeps its form by migrations, and survives one that is cut short."""
+"""Migrations keep the store's schema up to date, and user data survives an interrupted
+migration.
+"""
 
 from importlib import import_module
 from pathlib import Path
@@ -19,13 +21,15 @@ from tallystick.services.iso.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
 
 KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
-"""Tables of every room that adds some: they belong to `STORE_METADATA` once their module is imported."""
+"""Tables from each package that adds some. Importing their modules registers them in `KEPT`."""
 
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}
 
 
 async def test_the_migrations_make_the_tables_that_the_code_describes(database):
-    """Those of all packages that keep something in the store, each in a module that is called after its tables."""
+    """Covers every package that uses the store. Each defines its tables in a module with "tables"
+    in its name.
+    """
     root = Path(tallystick.services.__file__).parent
     for path in root.rglob("*tables*.py"):
         parts = path.relative_to(root).with_suffix("").parts
@@ -68,7 +72,7 @@ async def test_tables_of_a_newer_release_are_left_alone_and_named(database):
 
 
 async def test_a_bank_with_a_large_number_has_notes_of_its_own(database, vault):
-    """Participants' numbers go up to 2³²; PostgreSQL's usual integers end at 2³¹."""
+    """Participant ids go up to 2³², but PostgreSQL's `integer` ends at 2³¹."""
     await database.write(migrate)
     bank = Viewer("token:bank", participant=2**32 - 1)
     written = await database.keep(notes.write, vault, bank, bytes(20), None, "called him", 1)

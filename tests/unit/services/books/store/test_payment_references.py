@@ -1,4 +1,4 @@
-"""A bank finds its payments by what it calls them."""
+"""A bank can find its payments by its own references."""
 
 import asyncio
 
@@ -74,7 +74,7 @@ async def test_a_later_one_takes_the_place_of_the_first(database, vault):
 
 
 async def test_several_who_name_one_payment_at_once_all_succeed(server, vault):
-    """On SQLite one waits for the other; on PostgreSQL they meet."""
+    """SQLite serializes the writers, but on PostgreSQL they run concurrently."""
     database = open_database(server.new_database())
     await database.write(migrate)
     named = [((ACCOUNT, bytes([each]) * 32), "invoice 77") for each in range(20)]

@@ -1,4 +1,4 @@
-"""The books follow whoever tells the truth, and lose nothing by whoever does not."""
+"""The block follower makes progress with any honest node and loses nothing to dishonest ones."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -25,12 +25,12 @@ from tests.books.ledgers import ALDER, Town, random_town, town_genesis
 from tests.books.runs import given
 
 SOON_S = 60.0
-"""Nothing here takes a tenth of it."""
+"""A generous timeout. No step should take a tenth of it."""
 
 
 @dataclass
 class Honest:
-    """A node that gives what a town has."""
+    """A fake node that serves the test ledger's blocks faithfully."""
 
     town: Town
     name: str = "honest"
@@ -50,14 +50,14 @@ class Silent(Honest):
 
 
 class SetBack(Honest):
-    """Does not wait: it has nothing, and will not have it soon."""
+    """A rolled-back node that responds immediately because it will not have new blocks soon."""
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
         return await super().blocks(first, 0)
 
 
 class Changing(Honest):
-    """Changes one byte of a transaction."""
+    """A node that alters one byte of a transaction."""
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
         true = await super().blocks(first, wait_ms)
@@ -67,14 +67,14 @@ class Changing(Honest):
 
 
 class Skipping(Honest):
-    """Leaves out a block."""
+    """A node that skips a block."""
 
     async def blocks(self, first: int, wait_ms: int) -> GivenRun:
         return await super().blocks(first + 1, wait_ms)
 
 
 class Pruned(Honest):
-    """Its first blocks have no transactions any more, until `whole` is set."""
+    """A node whose first blocks are pruned until `whole` is set."""
 
     whole = False
 
@@ -119,7 +119,9 @@ def places(connection: Connection) -> list[int]:
 
 
 async def check_whole(database: Database, town: Town) -> None:
-    """Every block of the town stands in rows and in records, each once."""
+    """Assert that every block of the test ledger is stored exactly once, as rows and as a
+    record.
+    """
     kept = []
     while blocks := await database.read(blocks_from, len(kept) + 1):
         kept += blocks

@@ -1,4 +1,4 @@
-"""Nothing of a node's answer is believed that a quorum's certificate does not cover."""
+"""Only the parts of a node's response that a quorum certificate covers are trusted."""
 
 from functools import cache
 from random import Random

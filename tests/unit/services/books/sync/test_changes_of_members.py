@@ -1,4 +1,4 @@
-"""Whoever votes on the next block follows from genesis, one certified change after the other."""
+"""The validator set for each block is derived from genesis through a chain of certified changes."""
 
 from functools import cache
 
@@ -27,7 +27,9 @@ from tests.unit.node.core.test_epoch_change import Epochs, settled
 
 @cache
 def changed() -> Replica:
-    """A member of a network that has put a spare in another member's place, and then taken one in."""
+    """Return a replica of a network that replaced a validator with its spare and then added
+    another.
+    """
     lab = Epochs(real=True)
     for raw in (lab.issue(), lab.activation(), lab.issue(), lab.change(joining=(8,)), lab.issue()):
         settled(lab, 0, raw)

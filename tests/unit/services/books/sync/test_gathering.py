@@ -1,4 +1,4 @@
-"""What the follower writes in one transaction: what waits and what comes soon, and never too much."""
+"""The follower batches pending and imminent blocks into one database transaction, up to a limit."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ FOR_EVER_S = 3_600.0
 
 
 def runs(count: int) -> list[FetchedRange]:
-    """Runs of one block with two payments each."""
+    """Return `count` block ranges, each a single block with two payments."""
     town, found = Town(), list[FetchedRange]()
     alice, bob = town.root(ALDER), town.root(BIRCH)
     checker = BlockRangeVerifier(town.genesis, 0, town.ledger.link)

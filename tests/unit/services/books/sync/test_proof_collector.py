@@ -1,4 +1,6 @@
-"""Accounts whose statements are to be proven get a proof twice a day; one that no node gives is asked for again."""
+"""Accounts with proven statements get a state proof twice a day, and failed requests are
+retried.
+"""
 
 from dataclasses import dataclass, field
 
@@ -16,7 +18,7 @@ from tests.books.ledgers import everyday, filled_books
 
 @dataclass
 class Nodes:
-    """They prove what a ledger holds, but for accounts in `silent`."""
+    """Fake nodes that prove a ledger's account records, except for the accounts in `silent`."""
 
     reader: LedgerReader
     silent: set[bytes] = field(default_factory=set)

@@ -1,4 +1,6 @@
-"""A balance that the certified state does not confirm is an alarm that names the account, until it fits again."""
+"""A balance that differs from the certified state raises an alert naming the account, until it
+matches again.
+"""
 
 from dataclasses import dataclass, field
 
@@ -14,7 +16,7 @@ from tests.books.ledgers import ALDER, BIRCH, Town, everyday, filled_books
 
 @dataclass
 class CertifiedState:
-    """Says what the contracts left in an account."""
+    """A fake source of proven account state, backed by the test ledger."""
 
     town: Town
     asked: list[bytes] = field(default_factory=list)
@@ -27,7 +29,7 @@ class CertifiedState:
 
 
 def add(connection: Connection, account: bytes, amount_minor: int) -> None:
-    """Change the last balance of an account by hand."""
+    """Corrupt an account's latest balance directly in the database."""
     tables = tables_of(1)
     entries = tables.entries.c
     number = connection.scalar(

@@ -1,4 +1,4 @@
-"""Amounts as people type them, in every country's way."""
+"""Parses amounts entered in the number formats of different countries."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""An officer narrows the payments that a rule stopped, and reads a long list page by page."""
+"""An officer can filter and page through the payments that an AML rule blocked."""
 
 from collections.abc import Iterator
 
@@ -12,11 +12,11 @@ from tests.books.visitor import PagesStage, Seen, Visitor
 
 CAP, NO_LIMIT = "CAP_PER_PAYMENT", "MISSING_RULE"
 STOPPED = [(ALDER, CAP)] * 4 + [(BIRCH, NO_LIMIT), (ALDER, NO_LIMIT), (BIRCH, CAP), (ALDER, CAP)]
-"""Whose customer pays the other one, and why he may not."""
+"""The payer's bank and the rejection reason of each blocked payment."""
 
 
 class Office:
-    """Books with these payments, and three who read them."""
+    """The web pages for these payments, with three signed-in users."""
 
     def __init__(self, stage: PagesStage, places: list[str], alice: Holder) -> None:
         self.places = places
@@ -25,7 +25,7 @@ class Office:
         self.alice = Visitor(stage).signed_in(stage.customer(alice))
 
     def listed(self, page: Seen) -> list[int]:
-        """Which of `STOPPED` the page lists, in its order."""
+        """Return the indexes into `STOPPED` of the payments on the page, in display order."""
         links = [link.removeprefix("/payments/") for link in page.links("/payments/")]
         return [self.places.index(link) for link in links]
 

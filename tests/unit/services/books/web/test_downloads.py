@@ -1,4 +1,4 @@
-"""What a page lists leaves as a file with the same filters: for Excel, and as CSV."""
+"""A page's list can be downloaded as an Excel or CSV file with the same filters."""
 
 import csv
 import io

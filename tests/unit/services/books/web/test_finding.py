@@ -1,4 +1,6 @@
-"""A clerk finds a payment by what little he knows of it, and reads beside a rejected one whether it was paid since."""
+"""A clerk can find a payment from partial details, and see whether a rejected one was paid
+later.
+"""
 
 from urllib.parse import quote
 
@@ -23,7 +25,7 @@ PAID = (
     ("0002/again-2", 50_00),
     ("0001", 30_00),
 )
-"""In this order, each in a block of its own."""
+"""The payments in ledger order, one per block."""
 
 
 class Office:

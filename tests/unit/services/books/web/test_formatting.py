@@ -1,4 +1,4 @@
-"""How the pages write amounts, times and days."""
+"""Tests how the web pages format amounts, times and dates."""
 
 from datetime import date
 from zoneinfo import ZoneInfo

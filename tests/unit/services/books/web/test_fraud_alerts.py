@@ -1,4 +1,4 @@
-"""An officer reads what a fraud model has noticed, and says whether it was fraud. No customer reads a word of it."""
+"""An officer reviews fraud alerts and records dispositions. Customers never see them."""
 
 import re
 from dataclasses import dataclass
@@ -37,7 +37,7 @@ OUTCOMES = {
 
 @dataclass
 class Nodes:
-    """Answers each decision as it is told; with nothing to tell, its answer is lost."""
+    """Fake nodes that return `outcome` for each decision, or lose the response if it is None."""
 
     outcome: object = None
 
@@ -97,7 +97,7 @@ def test_the_list_has_each_payers_payments_together_and_yesterdays_too(officer):
     assert "2 payments held for review; 6 open fraud alerts" in page.text
     assert scores(page) == [76, 87, 75, 80, 93, 91]
     assert f"<li>{NEW_PAYEES}</li>" in section(page).html
-    assert page.html.count(GATHERS) == 1  # of the one payee who is the bank's own
+    assert page.html.count(GATHERS) == 1  # only one payee is the bank's own customer
     assert "Fraud score 12 % : 1 in 3 legitimate payments scores this high" in page.text
 
 

@@ -1,4 +1,6 @@
-"""An officer opens a case, reads why it waits and what the payer usually does, and signs his decision in his own wallet."""
+"""A reviewer opens a held payment, sees the reason and the payer's usual activity, and signs a
+decision in their wallet.
+"""
 
 import re
 from collections.abc import Iterator
@@ -24,7 +26,7 @@ from tests.sim.crypto import spend_key
 
 @dataclass
 class Nodes:
-    """The network hears a decision, and its answer is lost."""
+    """Fake nodes that receive a decision but lose the response."""
 
     heard: list[Signed] = field(default_factory=list)
 
@@ -73,7 +75,7 @@ def test_the_list_of_work_leads_to_the_case(officer: Visitor, town: WaitingTown)
 def test_a_payment_that_was_let_go_is_not_said_to_wait_any_more(
     officer: Visitor, town: WaitingTown
 ) -> None:
-    """Whoever reads that nothing has been paid yet would pay again."""
+    """A user who reads that nothing has been paid yet would pay again."""
     over, waits = (town.began[name] for name in ("released", "waits"))
     page = officer.open(f"/search?q={over.id.hex()}")
     assert ("Settled" in page.text, "Previously held" in page.text) == (True, True)

@@ -1,4 +1,6 @@
-"""In and out of the pages: sessions that end, forms of other sites, tokens as people have them."""
+"""Signing in and out of the web pages: session expiry, cross-site forms, and real-world token
+input.
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""People sign in with their bank's issuer: what must hold before somebody is let in, and out again."""
+"""Tests the checks for signing in and out through a bank's identity provider."""
 
 import asyncio
 import threading
@@ -43,7 +43,9 @@ def stage(
 
 
 def begun(visitor: Visitor, next_: str = "/") -> dict[str, str]:
-    """Follow the link on the sign-in page. What the issuer is asked."""
+    """Follow the link on the sign-in page and return the parameters of the authorization
+    request.
+    """
     (link,) = visitor.open(f"/sign-in?{urlencode({'next': next_})}").links("/sign-in/with/")
     sent = visitor.open(link)
     assert sent.status == 303, sent.text
@@ -53,7 +55,9 @@ def begun(visitor: Visitor, next_: str = "/") -> dict[str, str]:
 def come_back(
     visitor: Visitor, issuer: FakeIssuer, asked: dict[str, str], **claims: object
 ) -> Seen:
-    """The issuer has let somebody in; these claims are his, in both tokens."""
+    """Return from a successful sign-in at the identity provider, with these claims in both
+    tokens.
+    """
 
     def tokens() -> web.Response:
         who = {"exp": visitor.stage.clock.ms // 1000 + 600, "preferred_username": "alex"}
@@ -168,7 +172,9 @@ def test_a_silent_issuer_is_a_sentence_and_the_token_s_form_stays(
 def test_nobody_is_led_to_an_issuer_that_has_not_answered_in_full(
     day: Everyday, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A busy server may know what the issuer offers for seconds before it hears of the keys, or of silence."""
+    """A busy server may have the discovery document seconds before the key request succeeds or
+    times out.
+    """
     monkeypatch.setattr(oidc_discovery, "WAIT_S", 0.2)
     (tmp_path / "books.secret").write_text("s3cret")
     with issuing_beside(tmp_path) as issuer:
@@ -193,7 +199,7 @@ def test_nobody_is_led_to_an_issuer_that_has_not_answered_in_full(
 def test_nobody_is_led_to_an_issuer_that_is_silent_and_a_crowd_asks_it_once(
     day: Everyday, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for pause in ("AGAIN_S", "UNREACHABLE_RETRY_S"):  # however long the crowd takes here
+    for pause in ("AGAIN_S", "UNREACHABLE_RETRY_S"):  # longer than all requests can take
         monkeypatch.setattr(oidc_discovery, pause, 3_600.0)
     (tmp_path / "books.secret").write_text("s3cret")
     with issuing_beside(tmp_path) as issuer:
@@ -224,7 +230,7 @@ def test_the_way_s_cookie_is_no_session(stage: PagesStage) -> None:
 def test_a_session_ends_when_its_issuer_is_gone_or_may_give_something_else(
     day: Everyday, tmp_path: Path, change: Callable[[str], str]
 ) -> None:
-    """Also if the file of keys, or another issuer, has a key of the same name."""
+    """This holds even if the key file or another identity provider has a key with the same id."""
     (tmp_path / "books.secret").write_text("s3cret")
     (tmp_path / "other").mkdir()
     with issuing_beside(tmp_path) as issuer, issuing_beside(tmp_path / "other") as other:

@@ -1,4 +1,4 @@
-"""Each page for each kind of viewer, over real TLS, on the blocks of a whole town."""
+"""Tests each web page for each kind of viewer, over real TLS, on a complete test ledger."""
 
 import re
 from collections.abc import Iterator
@@ -27,13 +27,13 @@ def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[P
 
 @pytest.fixture(scope="module")
 def alder(stage: PagesStage, day: Everyday) -> Visitor:
-    """Of the bank whose customer makes every mistake."""
+    """A user of the bank whose customer triggers every kind of rejection."""
     return Visitor(stage).signed_in(stage.bank(day.alice))
 
 
 @pytest.fixture(scope="module")
 def birch(stage: PagesStage, day: Everyday) -> Visitor:
-    """Of the bank that is paid."""
+    """A user of the payee's bank."""
     return Visitor(stage).signed_in(stage.bank(day.bob))
 
 
@@ -64,9 +64,10 @@ def test_who_paid_me_and_why_was_this_one_rejected(alder: Visitor, day: Everyday
 def test_every_outcome_has_a_page_that_says_what_to_do(alder: Visitor, day: Everyday) -> None:
     for reason in day.places:
         if reason in {"SETTLED", "UNKNOWN_ACCOUNT", "SUPPLY_CAP"}:
-            continue  # of others than this bank
+            continue  # these belong to other banks
         page = alder.open(f"/payments/{place_of(day, reason)}")
-        if reason == "INSUFFICIENT_FUNDS":  # somebody else could not pay us: not our business
+        # a failed incoming payment is hidden from the payee's bank
+        if reason == "INSUFFICIENT_FUNDS":
             assert page.status == 404
         else:
             assert (page.status, "Next step:" in page.text) == (200, True), reason
@@ -209,7 +210,7 @@ def test_books_that_lag_say_by_how_much(alder: Visitor, stage: PagesStage) -> No
 
 
 class Away:
-    """A database that does not answer."""
+    """A database that is unavailable."""
 
     async def read(self, *_: Any) -> Any:
         raise OperationalError("the database does not answer")

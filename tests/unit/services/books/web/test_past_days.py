@@ -1,4 +1,6 @@
-"""A day that is over shows what was true when it ended, and who has changed which rule since."""
+"""The page for a past day shows the state at the end of that day, and who has changed which rule
+since.
+"""
 
 from collections.abc import Iterator
 
@@ -14,7 +16,9 @@ DAY_MS = 86_400_000
 
 @pytest.fixture(scope="module")
 def lived() -> tuple[Town, Holder]:
-    """Three days from 5 January 2026 on: Alice comes near her limit on the first; it is lowered on the second and on the third."""
+    """Three days from 5 January 2026. Alice nears her limit on day 1, and it is lowered on days 2
+    and 3.
+    """
     town = Town()
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.raise_level()
@@ -95,7 +99,9 @@ def test_an_amount_without_an_asset_is_asked_back(supervisor: Visitor) -> None:
 def test_before_the_founding_there_was_no_money(
     supervisor: Visitor, lived: tuple[Town, Holder]
 ) -> None:
-    """The network was founded and its first money issued within the same quarter of an hour, by which holdings are kept."""
+    """Holdings are stored per quarter hour, and genesis and the first issue fall in the same
+    one.
+    """
     assert "USD Central Bank 0.00 0.00 0.00" in supervisor.open("/?day=2026-01-04").text
     assert "USD Central Bank 100,000.00 0.00 100,000.00" in supervisor.open("/?day=2026-01-05").text
 

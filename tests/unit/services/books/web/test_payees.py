@@ -1,4 +1,6 @@
-"""The page of a bank's directory, and the names that it puts beside payments: for the bank's own people, and for nobody else."""
+"""The payee directory page, and the payee names shown next to payments, are visible only to the
+bank's own staff.
+"""
 
 import re
 
@@ -98,7 +100,7 @@ def test_who_may_not_pay_reads_the_directory_and_others_have_none(stage, day, cl
 
 
 def test_names_stand_beside_payments_for_the_bank_whose_directory_it_is(stage, day, clerk):
-    """Also beside payments from before he was put in."""
+    """Names also appear on payments made before the payee was added."""
     seen = ("/payments", f"/payments/{place(day)}", f"/accounts/{day.alice.account.hex()}/history")
     assert all(NAME not in clerk.open(path).text for path in seen)
     clerk.send("/payees", **bob(day))
@@ -113,7 +115,7 @@ def test_names_stand_beside_payments_for_the_bank_whose_directory_it_is(stage, d
 
 
 def test_programs_and_streams_get_no_names(stage, day, clerk):
-    """What has left the books cannot be forgotten with them."""
+    """Data that has left the books service cannot be erased there."""
     clerk.send("/payees", **bob(day))
     own = stage.bank(day.alice)
     for path in ("/v1/payments", f"/v1/payments/{place(day)}", f"/v1/accounts/{day.alice.account.hex()}/history"):  # fmt: skip
@@ -129,7 +131,7 @@ def test_payments_are_found_by_the_payees_name_and_his_iban(clerk, day):
 
 def test_whoever_pays_by_name_sees_the_account_before_he_signs(tmp_path, day):
     class Nobody:
-        """No payment leaves in this test."""
+        """A placeholder, because this test sends no payment."""
 
     with PagesStage(tmp_path, day.town, pays=Nobody()) as stage:
         clerk = Visitor(stage).signed_in(stage.token("submit read:own", day.alice.bank))

@@ -1,4 +1,6 @@
-"""Whoever has signed a payment is told what became of it, and never that nothing was paid while it may still settle."""
+"""The payment form reports a signed payment's outcome, and never says that it was not paid while it
+may still settle.
+"""
 
 import re
 from collections.abc import Iterator
@@ -31,7 +33,7 @@ from tests.sim.crypto import spend_key
 
 @dataclass
 class Nodes:
-    """What the network says to each payment that leaves the page, one after the other."""
+    """Fake nodes that return the scripted responses in `says`, one per payment."""
 
     says: list[Any] = field(default_factory=list)
     heard: list[Signed] = field(default_factory=list)
@@ -74,19 +76,19 @@ def alice(stage: PagesStage) -> Visitor:
 
 
 def fields_of(page: Seen) -> dict[str, str]:
-    """The hidden fields of the page's form."""
+    """Return the hidden fields of the page's form."""
     return dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
 
 
 def signed(alice: Visitor, day: Everyday) -> dict[str, str]:
-    """The form of a payment of 12.50, as a browser wallet has signed it."""
+    """Return the form fields for a payment of 12.50, signed as by a browser wallet."""
     payer, payee = day.alice.account.hex(), day.bob.account.hex()
     page = alice.send("/pay", payer=payer, payee=payee, amount="12.50", asset="USD", id="rent")
     return signed_on(page, day)
 
 
 def signed_on(page: Seen, day: Everyday) -> dict[str, str]:
-    """The form of a page that shows what is signed, with Alice's signature."""
+    """Return the form fields of a signing page, with Alice's signature added."""
     assert page.status == 200, page.text
     typed = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
     message = encode_typed_data(full_message=typed)
@@ -125,7 +127,9 @@ def test_a_refused_payment_keeps_its_id_for_whoever_pays_again(
 
 
 def request_of(day: Everyday, amount_minor: int = 0, ahead_s: int = 0) -> PaymentRequest:
-    """Bob's, for several payments within a day from `ahead_s` on."""
+    """Return a reusable payment request from Bob that is valid for a day, starting `ahead_s` from
+    now.
+    """
     terms, made_s = Terms.of(day.town.genesis), day.town.now_ms // 1_000 + ahead_s
     digester = Digester(Domain(terms.chain, terms.genesis_hash))
     said = day.bob.account, BIRCH, "Bob", day.town.now_ms // 1_000 + 10**7
@@ -273,7 +277,7 @@ def test_a_card_number_is_no_reference_but_one_that_was_paid_before_is_found(
         form = {"payer": alice.account.hex(), "payee": bob.account.hex(), "asset": "USD"}
         page = visitor.send("/pay", **form, amount="12.50", id="5555 5555 5555 4444")
         assert (page.status, "payment card number (…4444)" in page.text) == (400, True)
-        assert "5555" not in re.sub(r"\b[0-9a-f]{64}\b", "", page.html)  # but in the random marks
+        assert "5555" not in re.sub(r"\b[0-9a-f]{64}\b", "", page.html)  # ignore random hex tokens
         answer = visitor.send("/pay", **form, amount="12.50", id="4111 1111 1111 1111")
         assert "You already made this payment" in visitor.open(answer.headers["location"]).text
 

@@ -1,4 +1,4 @@
-"""The history of rules says in words what a fraud score does, and did before."""
+"""The rule history describes the current and previous effect of fraud scores in words."""
 
 from pathlib import Path
 

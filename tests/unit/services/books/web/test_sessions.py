@@ -1,4 +1,4 @@
-"""A session lies sealed in its owner's browser and ends with his token."""
+"""A session is stored encrypted in the user's browser and expires with their token."""
 
 import json
 from base64 import urlsafe_b64encode
@@ -55,7 +55,9 @@ def test_a_session_that_a_browser_would_drop_is_refused_with_the_reason() -> Non
 
 
 def long_token(groups: int) -> str:
-    """As a directory makes it for somebody in many groups, each named by a number of its own."""
+    """Return a token as a directory service issues it for a user in many groups, each identified by
+    a UUID.
+    """
     named = [str(UUID(bytes=sha256(bytes([each])).digest()[:16])) for each in range(groups)]
     parts = (b'{"alg":"RS256"}', json.dumps({"groups": named}).encode(), sha256(b"").digest() * 8)
     return ".".join(urlsafe_b64encode(part).decode().rstrip("=") for part in parts)

@@ -1,4 +1,6 @@
-"""Somebody needs last month's statement for a case, and nobody had proofs kept: the page has them made, and gives the file."""
+"""If no proofs were collected for a past period, the statement page generates them and offers the
+file.
+"""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""What pages load is in the package: pinned, licensed, and found by a wheel."""
+"""Every static file that the pages load is pinned, licensed, and included in the wheel."""
 
 import re
 import tomllib
@@ -15,7 +15,7 @@ PINNED = {
     "ibm-plex-sans-latin-wght-normal.woff2": "e2291e842cf5af167122a22881a740c7f2dda7716f1e8cd76680264f4a859470",
     "ibm-plex-sans-latin-ext-wght-normal.woff2": "d160e20920ae4d6556518d352d3af27a74e9b0de3d8fe17b1c1044fc75aa2f81",
 }
-"""The files of others, byte for byte as published; `docs/guides/web-interface.md` has their versions."""
+"""Hashes of third-party files as published. `docs/guides/web-interface.md` lists their versions."""
 OURS = {"asked.js", "books.css", "books.js", "mark.svg", "notices.css", "pay.js"}
 
 

@@ -1,4 +1,4 @@
-"""Webhooks go where the operator has said, and nowhere else."""
+"""Webhooks are delivered only to hosts on the operator's allowlist."""
 
 import pytest
 

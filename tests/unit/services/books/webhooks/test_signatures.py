@@ -1,10 +1,10 @@
-"""Signatures are those of Standard Webhooks."""
+"""Webhook signatures follow the Standard Webhooks specification."""
 
 from tallystick.services.books.webhooks.signatures import headers, new_secret
 
 
 def test_a_signature_is_the_one_that_the_standard_gives():
-    """The example of the standard's reference libraries."""
+    """Uses the example from the specification's reference libraries."""
     made = headers(
         "msg_p5jXN8AQM9LWM0D4loKWxJek",
         1614265330,

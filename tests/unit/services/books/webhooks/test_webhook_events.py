@@ -1,4 +1,4 @@
-"""What webhooks are told comes from whichever database server answers."""
+"""Webhook events are read from whichever database server is available."""
 
 import json
 from datetime import datetime
@@ -14,7 +14,7 @@ from tests.books.ledgers import filled_books, random_town
 
 
 async def test_an_event_says_when_it_happened_as_the_standard_has_it(database: Database) -> None:
-    """And in seconds, as before."""
+    """The event also keeps its earlier timestamp in seconds."""
     town = random_town(4, blocks=6, payments=3, customers=3)
     events = LedgerEvents(await filled_books(database, town))
     webhook = Webhook(

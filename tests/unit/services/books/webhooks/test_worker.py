@@ -1,4 +1,4 @@
-"""Events arrive at a real HTTPS server, each at least once, whatever the receiver does meanwhile."""
+"""Each webhook event reaches a real HTTPS server at least once, despite receiver failures."""
 
 import asyncio
 import json
@@ -27,7 +27,9 @@ BANK = Viewer("token:bank-a", participant=2)
 
 
 class Receiver:
-    """Somebody's server: it answers with `status`, and keeps what it was told with 200."""
+    """A webhook receiver that responds with `status` and records the events that it acknowledges
+    with 200.
+    """
 
     def __init__(self):
         self.status = 200
@@ -54,7 +56,7 @@ class Receiver:
 
 
 class Ledger:
-    """Events 1, 2, 3 …, each in a block of its own."""
+    """A fake event source with events 1, 2, 3 and so on, one per block."""
 
     def __init__(self, last):
         self.last = last
@@ -134,7 +136,7 @@ async def test_what_does_not_arrive_waits_and_comes_again(database, vault, recei
     worker = worker_of(database, vault, receiver, Ledger(3), lambda: now_ms[0])
     await worker.start()
     async with asyncio.timeout(120):
-        while len(await kept(database, vault, webhook)) < 3:  # the worker keeps it a moment later
+        while len(await kept(database, vault, webhook)) < 3:  # the worker stores it slightly later
             await asyncio.sleep(0.01)
     await worker.stop()
     waiting = await kept(database, vault, webhook)
@@ -154,7 +156,7 @@ async def test_what_does_not_arrive_waits_and_comes_again(database, vault, recei
 async def test_a_receiver_that_was_down_for_a_day_hears_everything_within_half_an_hour(
     database, vault, receiver
 ):
-    """Also what happened after so much waited that nothing new was tried."""
+    """This includes events from after the retry queue filled up and new deliveries stopped."""
     webhook = await added(database, vault, receiver)
     many, back_ms = subscriptions.WAITING_MAX, 24 * 3_600_000
     lost = [
@@ -189,7 +191,9 @@ async def test_somebody_asks_for_what_was_given_up(database, vault, receiver):
 
 
 class BusyLedger(Ledger):
-    """Books that another release makes anew: they refuse the first questions."""
+    """An event source that refuses the first queries, as while another release rebuilds the
+    tables.
+    """
 
     refusals = 3
 
