@@ -1,4 +1,4 @@
-"""Databases of both kinds, empty and filled, as for the books' own tests."""
+"""Reuses the books tests' fixtures for empty and populated SQLite and PostgreSQL databases."""
 
 from tests.books.postgres import server, url
 from tests.unit.services.books.conftest import database

@@ -1,4 +1,4 @@
-"""Statements as their readers find them: what each message of an account's day says."""
+"""Helpers that parse the statement messages for an account's day, as a recipient would."""
 
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
@@ -20,7 +20,7 @@ NOW = datetime(2026, 12, 24, 12, tzinfo=UTC)
 
 @dataclass(frozen=True)
 class Page:
-    """What a reader finds in one message."""
+    """The parsed content of one statement message."""
 
     kind: str
     currency: str
@@ -57,7 +57,7 @@ def page_of(file: ReportFile) -> Page:
 def pages(
     filled: Filled, account: Holder, day: date, name: str = CLOSED_DAY, **more: Any
 ) -> list[Page]:
-    """The reports of a day, as a reader finds them."""
+    """Generate and parse the reports for one day."""
 
     async def ask() -> list[ReportFile]:
         reporter = Reporter(filled.books, account.bank, BY, ZONE, **more)

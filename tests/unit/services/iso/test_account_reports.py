@@ -1,4 +1,6 @@
-"""Statements add up: whatever happened on whichever day, opening balance + entries = closing balance, and that is the next day's opening balance."""
+"""On every day, the opening balance plus the entries equals the closing balance, which is the next
+day's opening balance.
+"""
 
 from collections import defaultdict
 from datetime import date, timedelta
@@ -58,7 +60,7 @@ def test_each_days_statement_leads_from_its_opening_to_its_closing_balance(
 
 
 def test_what_waits_is_not_booked_and_cannot_be_spent(filled: Filled) -> None:
-    """Whoever adds up the statement finds the money that lies aside: it has not gone yet."""
+    """Reserved funds are still part of the booked balance, because they have not been paid yet."""
     differ = 0
     for holder in lively().people[:2]:
         for day in days():
@@ -90,7 +92,7 @@ def test_accounts_of_other_banks_are_not_told_of(filled: Filled) -> None:
 
 
 class Store(NoReportData):
-    """A bank that has the message of every payment, and an IBAN for each account."""
+    """A fake store with a message for every payment and an IBAN for every account."""
 
     def __init__(self, *names: str) -> None:
         self._names = names

@@ -1,4 +1,6 @@
-"""What the bank's own store has of a payment stands in its entry, and nothing of a payment that is another one."""
+"""A statement entry includes the bank's stored details for that payment, and never those of another
+payment.
+"""
 
 from collections.abc import Iterator
 from dataclasses import replace as replace_field
@@ -45,7 +47,7 @@ def vault(filled: Filled, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 
 class Listener(NoReportData):
-    """Hears which payments are asked for."""
+    """A fake store that records which payments are looked up."""
 
     def __init__(self) -> None:
         self.heard: set[ReportedPayment] = set()
@@ -63,7 +65,7 @@ def statements(filled: Filled, known: NoReportData | StoredMessages) -> list[Pag
 
 
 def passed(paid: ReportedPayment) -> New:
-    """A payment's message, as our hub gave it to another bank's or got it."""
+    """Return a payment's message as our gateway sent it to, or received it from, another bank."""
     given = paid.payer_bank == ALDER
     other = paid.payee_bank if given else paid.payer_bank
     message = one(document())

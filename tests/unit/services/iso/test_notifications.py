@@ -1,4 +1,6 @@
-"""A payment hub hears of each entry exactly once, also when the process dies between any two steps, and whoever reads the folder empties it."""
+"""A payment hub is notified of each entry exactly once, even if the gateway crashes while the hub
+empties the directory.
+"""
 
 import asyncio
 import shutil
@@ -31,11 +33,11 @@ def town() -> Town:
 
 
 class Died(Exception):
-    """As after kill -9."""
+    """Raised to simulate SIGKILL."""
 
 
 class Reader:
-    """Takes files away as soon as they appear."""
+    """A consumer that removes files as soon as they appear."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -49,7 +51,9 @@ class Reader:
 
 
 def batches() -> list[tuple[list[ReportFile], Place]]:
-    """Three pages: with several notifications, with none, with one."""
+    """Return three batches: one with several notifications, one with none, and one with a single
+    one.
+    """
 
     def file(height: int, index: int) -> ReportFile:
         return ReportFile(f"054-{height}-{index}-abcdef", b"whole")
@@ -62,7 +66,7 @@ def batches() -> list[tuple[list[ReportFile], Place]]:
 
 
 async def put_all(outbox: FolderOutbox) -> None:
-    """What a notifier does with these pages."""
+    """Write the batches to the outbox as a notifier would."""
     place = await outbox.position() or BEGINNING
     for files, until in batches():
         if until > place:
@@ -70,7 +74,7 @@ async def put_all(outbox: FolderOutbox) -> None:
 
 
 class DyingFolder(AtomicFolder):
-    """Its process dies before one of its steps, and the reader looks before each."""
+    """A directory that crashes before a chosen step, and runs the reader before every step."""
 
     def __init__(self, path: Path, death: int, reader: Reader) -> None:
         super().__init__(path)
@@ -146,7 +150,7 @@ def test_a_position_from_an_earlier_release_is_copied_at_the_start(tmp_path: Pat
 
 
 def test_what_was_staged_and_never_noted_is_deleted_at_the_start(tmp_path: Path) -> None:
-    """It may name somebody who has been erased since."""
+    """The file may name a person who has since been erased."""
     AtomicFolder(tmp_path).stage({"054-13-0-5a10c9.xml": b"Erika Mustermann"})
     asyncio.run(FolderOutbox(tmp_path).position())
     assert list(tmp_path.rglob("*.xml")) == []

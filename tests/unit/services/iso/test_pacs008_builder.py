@@ -1,4 +1,4 @@
-"""The pacs.008 that follows from a customer's order keeps what the order says."""
+"""The pacs.008 built from a customer's order preserves the order's details."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""`tallystick iso report` as people type it."""
+"""Tests the `tallystick iso report` command line."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ app.command()(report_account)
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The books.toml of filled books."""
+    """The books.toml of a populated books database."""
     folder = tmp_path_factory.mktemp("books")
     (folder / "genesis.json").write_bytes(genesis_to_json(lively().town.genesis))
     node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}

@@ -1,4 +1,4 @@
-"""A camt.060 gets the report that it asks for, or a refusal that says why there is none."""
+"""A camt.060 request gets the requested report, or a refusal with the reason."""
 
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
@@ -28,7 +28,7 @@ def town() -> Town:
 
 
 class Numbers(NoReportData):
-    """A bank that knows Alice's IBAN."""
+    """A fake store that knows Alice's IBAN."""
 
     def account(self, connection: Any, named: Account) -> bytes | None:
         return lively().alice.account if named.iban == IBAN else None
@@ -38,7 +38,7 @@ class Numbers(NoReportData):
 
 
 def answers(filled: Filled, text: str) -> list[tuple[str, Any]]:
-    """Kind and document of each answer."""
+    """Return the message type and document of each response."""
 
     async def ask() -> list[bytes]:
         by = Writer("BANKDEFF", None, None, None)
@@ -54,7 +54,7 @@ def answers(filled: Filled, text: str) -> list[tuple[str, Any]]:
 
 
 def asks(kind: str = "camt.053.001.08", first: date | None = None, last: date | None = None) -> str:
-    """A request for Alice's account."""
+    """Return a camt.060 request for Alice's account."""
     text = document("camt.060.001.05").replace("camt.053.001.08", kind)
     to = f"<ToDt>{last}</ToDt>" if last else ""
     return text.replace(

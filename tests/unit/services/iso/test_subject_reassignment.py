@@ -1,4 +1,4 @@
-"""Messages that two merged people had under one key go to the person whose account they name."""
+"""When two merged people are separated, each message goes to the person whose account it names."""
 
 from types import SimpleNamespace
 

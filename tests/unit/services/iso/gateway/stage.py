@@ -1,6 +1,7 @@
-"""A hub without a network: the real store, keys, folders and answers, and payments that end as a test says.
+"""A gateway without a network: a real store, keys, directories and responses, with scripted payment
+outcomes.
 
-Everything that a process has in memory is made by `start`, so a test may stop one at any point and go on with the next.
+`start` creates all in-memory state, so a test can stop the gateway at any point and restart it.
 """
 
 import asyncio
@@ -36,11 +37,11 @@ SETTLED = Verdict("ACSC")
 
 
 class Killed(BaseException):
-    """The process ends here."""
+    """Raised to simulate the death of the gateway process."""
 
 
 class Payments:
-    """In the place of `Paying`: remembers what was paid, and ends payments as `verdict` says."""
+    """A fake for `Paying` that records payments and takes their outcomes from `verdict`."""
 
     def __init__(self) -> None:
         self.paid: list[bytes] = []
@@ -55,7 +56,7 @@ class Payments:
 
 
 class Hub:
-    """One hub over one store. `start` begins a new process."""
+    """A gateway on one store. `start` simulates a new process."""
 
     def __init__(self, folder: Path, database: Database, zone: tzinfo = UTC) -> None:
         self.folder, self.database = folder, database
@@ -86,28 +87,28 @@ class Hub:
         await self.answers.begin()
 
     async def answer(self, asked: Sequence[Paid]) -> InquiryResults:
-        """In the place of `Asking`."""
+        """Record the messages and leave them unanswered, in place of `Asking`."""
         self.asked += [message for _, message in asked]
         return InquiryResults(silent=[row.number for row, _ in asked])
 
     async def take(self, *texts: str) -> object:
-        """Take one file."""
+        """Submit one file that contains these messages."""
         return await self.intake.take(
             ["<All>", *texts, "</All>"][n].encode() for n in range(len(texts) + 2)
         )
 
     async def look(self) -> None:
-        """Take what lies in the folder: a file counts once it has not changed between two looks."""
+        """Process the inbox. A file is picked up only when it is unchanged between two scans."""
         await self.inbox.look()
         await self.inbox.look()
 
     async def work(self) -> None:
-        """Work until nothing is due."""
+        """Process messages until none is due."""
         while rows := await self.database.read(store.due, self.now_ms, 500):
             await self.working._work(rows)
 
     def statuses(self) -> dict[str, str]:
-        """What lies in the folder: UETR → status."""
+        """Map each UETR to its status in the response files."""
         found = {}
         for file in self.out.glob("*.xml"):
             (message,) = read([file.read_bytes()])

@@ -1,4 +1,4 @@
-"""No payment is made before its day, and what came too early is paid on it."""
+"""No payment is made before its requested date, and one that arrives early is paid on that date."""
 
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -20,7 +20,7 @@ PAYING += ("pacs.004.001.10", "pain.001.001.03")
 
 
 def early(text: str) -> str | None:
-    """The element for which a message is not taken at `NOW`."""
+    """Return the element that makes a message too early at `NOW`, or None."""
     message = one(text)
     assert message.faults == ()
     fault = future_date_error(message, NOW)

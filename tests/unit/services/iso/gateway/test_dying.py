@@ -1,4 +1,6 @@
-"""A hub that ends between any two steps: the next one goes on, every payment happens once, and every message has one final answer."""
+"""After a crash between any two steps, the gateway resumes, pays each payment once, and gives each
+message one final response.
+"""
 
 import pytest
 
@@ -8,7 +10,7 @@ from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tests.unit.services.iso.gateway.stage import Killed, hub, payment, uetrs
 
 STEPS = ("add", "release", "end", "published")
-"""The transactions of `store`, in their order."""
+"""The transactions of `store`, in order."""
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
@@ -26,7 +28,7 @@ async def test_the_next_process_goes_on(tmp_path, monkeypatch, step, when):
             if when == "after" and step in STEPS:
                 monkeypatch.setattr(place, step, plain)
                 plain(*arguments)
-                # What the database has taken stays, whatever became of the process.
+                # Commit, to simulate a crash just after the write became durable.
                 arguments[0].commit()
             elif when == "after":
                 plain(*arguments)
@@ -40,12 +42,12 @@ async def test_the_next_process_goes_on(tmp_path, monkeypatch, step, when):
 
         answers = {file.name: file.read_bytes() for file in bank.out.glob("*.xml")}
         for file in bank.out.glob("*.xml"):
-            file.unlink()  # the bank's own system takes them away at once
+            file.unlink()  # the bank's system collects them immediately
         await bank.start()
         await go_through(bank)
         left = {file.name: file.read_bytes() for file in bank.out.glob("*.xml")}
         assert len(answers | left) == 3
-        assert answers | left == left | answers  # whatever was answered twice says the same
+        assert answers | left == left | answers  # repeated responses are identical
         assert len(bank.payments.paid) == 3
         assert await database.read(store.waiting) == (0, None)
         assert not list(folder.iterdir())
@@ -54,6 +56,6 @@ async def test_the_next_process_goes_on(tmp_path, monkeypatch, step, when):
 
 
 async def go_through(bank) -> None:
-    """Take what lies in the folder, and work until nothing is left."""
+    """Process the inbox and then all due messages."""
     await bank.look()
     await bank.work()

@@ -1,4 +1,6 @@
-"""Somebody of whom messages tell is erased. Whoever has a backup of the store and today's keys then opens nothing that names him."""
+"""After a person named in messages is erased, a store backup and the current keys reveal nothing
+that names them.
+"""
 
 import sqlite3
 from contextlib import closing
@@ -43,7 +45,7 @@ async def bank(tmp_path):
 
 
 def backup(bank):
-    """All that is sealed in the store."""
+    """Return all encrypted records in the store."""
     with closing(sqlite3.connect(bank.folder / "books.sqlite")) as rows:
         messages = rows.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
         answers = rows.execute(
@@ -77,7 +79,7 @@ async def test_nothing_opens_that_names_her(bank, files):
             await bank.answers.end([Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())])
     await bank.work()
     for file in bank.out.glob("*.xml"):
-        file.unlink()  # the bank's own system has them
+        file.unlink()  # collected by the bank's system
     old = backup(bank)
     assert NAME.encode() in opened(bank, old)
 

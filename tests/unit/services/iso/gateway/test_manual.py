@@ -1,4 +1,4 @@
-"""What the manual says of the hub's settings and commands is what there is."""
+"""The gateway guide's settings and commands match the implementation."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""A store belongs to one bank, and to one running gateway of it."""
+"""A store belongs to one bank and to one running gateway of that bank."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Files of messages are taken whole or not at all, and each payment once."""
+"""A message file is accepted completely or not at all, and each payment is accepted once."""
 
 import pytest
 
@@ -129,7 +129,7 @@ async def test_questions_under_one_message_id_are_each_answered(tmp_path, databa
 
 
 def test_an_order_without_a_uetr_is_paid_under_the_one_that_it_travels_with():
-    """Else its return and its recall would find no payment."""
+    """Otherwise a return or recall could not find the payment."""
     *orders, _ = read_in_parts([document("pain.001.001.09").encode()])
     keys = [key_of(each) for each in orders]
     assert keys == [payment_id("pacs.008", derived_uetr(each)) for each in keys]

@@ -1,4 +1,6 @@
-"""The disk, the store or a file fails while the hub runs on: each message still gets one final answer, and the right one."""
+"""If the disk, the store or a file fails while the gateway runs, each message still gets one
+correct final response.
+"""
 
 import errno
 import os
@@ -27,7 +29,7 @@ async def bank(tmp_path, monkeypatch):
 
 @contextmanager
 def full(*steps: str):
-    """The disk has no room for these steps of the store and of the folder."""
+    """Make these store and directory operations fail as on a full disk."""
 
     def no_room(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -96,7 +98,7 @@ async def test_payments_that_the_work_does_not_come_to_are_answered_as_open_once
 
 
 async def test_a_refusal_that_comes_too_late_never_reaches_the_folder(bank):
-    """The payment has its final answer already, which is staged."""
+    """The payment's final response is already staged."""
     await bank.take(payment(*uetrs(1)))
     (row,) = await due(bank)
     (message,) = unsealed(bank.vault, [(row.people, row.sealed)])
@@ -124,7 +126,7 @@ async def test_what_has_ended_is_not_opened_again_by_work_that_comes_late(each_k
 
 
 async def test_a_message_whose_keys_are_lost_is_taken_anew_and_not_called_another_one(bank):
-    """The key database was put back from a backup that is older than the store."""
+    """The key database was restored from a backup that is older than the store."""
     await bank.take(payment(*uetrs(1)))
     await bank.work()
     bank.vault.erase(*bank.vault.meant("Boulangerie Petit"))

@@ -1,4 +1,4 @@
-"""A bank's hub pays what its own bank instructs."""
+"""A gateway pays only the messages that its own bank instructs."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A town in which Alder Bank has money."""
+"""A test ledger on which Alder Bank is funded."""
 
 import pytest
 

@@ -1,10 +1,11 @@
-"""Hubs of a town's banks in one event loop: real books, keys, files and TLS on this machine's loopback, with no node.
+"""Runs several banks' gateways in one event loop, with real databases, keys, files and loopback
+TLS, but no node.
 
-async with hubs(folder, town, ALDER, BIRCH) as (alder, birch):
-    (root,) = await alder.passing.hand_over(BIRCH, [handed(...)])
-    town.seal(town.pays(..., payload_root=root))
-    await birch.follow()
-    birch.received()
+    async with hubs(folder, town, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.passing.hand_over(BIRCH, [handed(...)])
+        town.seal(town.pays(..., payload_root=root))
+        await birch.follow()
+        birch.received()
 """
 
 import ssl
@@ -49,7 +50,7 @@ from tests.unit.network.iso20022.samples import document, one
 
 
 class TownRoots:
-    """Root keys as the town's ledger has them now."""
+    """Provides banks' current root keys from the test ledger."""
 
     def __init__(self, town: Town) -> None:
         self._town = town
@@ -60,23 +61,23 @@ class TownRoots:
 
 
 class Hub:
-    """One bank's."""
+    """One bank's gateway."""
 
     def __init__(self, folder: Path, town: Town, bank: int) -> None:
         self.folder, self.town, self.bank = folder, town, bank
         self.disputed: list[SettledInboundPayment] = []
         self.directory: dict[str, bytes] = {}
-        """IBAN → ledger account."""
+        """Maps IBANs to ledger accounts."""
         self.known_key = bank
-        """Number of the root key that signs cards."""
+        """The number of the root key that signs gateway descriptors."""
         self.store = ""
-        """URL of the books' database; empty: a file of SQLite."""
+        """The URL of the books database. If empty, an SQLite file is used."""
         self._blocks = 0
         folder.mkdir(parents=True)
         self.tls = make_identity("hub", folder / "tls.key", folder / "tls.crt")
 
     async def open(self) -> None:
-        """Listen, and make a card for that address."""
+        """Start listening and create a gateway descriptor for that address."""
         self.database = open_database(self.store or f"sqlite:///{self.folder / 'books.sqlite'}")
         self.books = await filled_books(self.database, self.town)
         self._blocks = len(self.town.blocks)
@@ -95,7 +96,7 @@ class Hub:
         self.start()
 
     def start(self) -> None:
-        """Everything that a process has in memory."""
+        """Create the gateway's in-memory state, as a new process would."""
         town = self.town
         digester = Digester(Domain(town.ledger.chain, genesis_hash(town.genesis)))
         own = LocalGateway(self.folder / "hub-card.json", self.folder / "hub-keys.json")
@@ -122,7 +123,7 @@ class Hub:
         return {mark: known[mark] for mark in marks if mark in known}
 
     def renew_card(self, made_ms: int, **changes: Any) -> Card:
-        """Make new keys and a card for them, signed by the bank's root key."""
+        """Generate new keys and a descriptor for them, signed by the bank's root key."""
         make_keys(self.folder / "hub-keys.json", made_ms)
         sealing, signing = GatewayKeys.load(self.folder / "hub-keys.json").newest
         chain = self.town.ledger.chain
@@ -137,7 +138,7 @@ class Hub:
         return structs.replace(card, signatures=(signature,))
 
     async def follow(self) -> int:
-        """Write the town's new blocks, and give out what has arrived."""
+        """Index the test ledger's new blocks and deliver the messages that have arrived."""
         height, blocks = self._blocks, self.town.blocks
         if blocks[height:]:
             checker = BlockRangeVerifier(self.town.genesis, height, blocks[height - 1].link)
@@ -148,7 +149,7 @@ class Hub:
         return await self.arriving.look()
 
     def received(self) -> list[bytes]:
-        """The files that the bank's own system finds."""
+        """Return the files delivered to the bank's own system."""
         return [file.read_bytes() for file in sorted((self.folder / "received").glob("*.xml"))]
 
     async def close(self) -> None:
@@ -162,7 +163,7 @@ class Hub:
 async def hubs(
     folder: Path, town: Town, *banks: int, stores: Sequence[str] = ()
 ) -> AsyncIterator[list[Hub]]:
-    """Hubs that know each other's cards. `stores`: URLs of their databases."""
+    """Yield gateways that trust each other's descriptors. `stores` are their database URLs."""
     opened = [Hub(folder / str(bank), town, bank) for bank in banks]
     for hub, store in zip(opened, stores, strict=False):
         hub.store = store
@@ -180,7 +181,7 @@ async def hubs(
 
 
 def message(name: str = "pacs.008.001.08", **changes: str) -> Message:
-    """One of the samples, with some of its text replaced."""
+    """Return a sample message with the given text replacements."""
     text = document(name)
     for old, new in changes.items():
         text = text.replace(old, new)
@@ -190,7 +191,7 @@ def message(name: str = "pacs.008.001.08", **changes: str) -> Message:
 def handed(
     town: Town, payer: Holder, payee: Holder, number: int = 1, /, **changes: Any
 ) -> OutboundPayment:
-    """A payment of 1250.75 EUR, which is what the samples are about."""
+    """Return a payment of 1250.75 EUR, the amount in the sample messages."""
     values: dict[str, Any] = {
         "payment": bytes([number]) * 32,
         "payer": payer.account,

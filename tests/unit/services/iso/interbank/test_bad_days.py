@@ -1,4 +1,6 @@
-"""Whatever dies in between: a message is kept once, given out once, and no payment is ordered without it."""
+"""Despite crashes, a message is stored once and delivered once, and no payment is ordered without
+its message.
+"""
 
 import pytest
 
@@ -12,7 +14,7 @@ from tests.unit.services.iso.interbank.hubs import handed, hubs, message
 
 
 class Died(Exception):
-    """The process ends here."""
+    """Raised to simulate the death of the gateway process."""
 
 
 async def test_a_receiver_that_dies_after_it_has_kept_a_message_gives_the_same_root_later(
@@ -39,7 +41,9 @@ async def test_a_receiver_that_dies_after_it_has_kept_a_message_gives_the_same_r
 async def test_a_message_is_given_out_once_wherever_the_hub_dies(
     town, tmp_path, monkeypatch, dies_at
 ):
-    """The bank's own system takes the file away at once, so a second one would be a second payment to it."""
+    """The bank's system collects the file immediately, and would treat a second file as a second
+    payment.
+    """
     payer, payee = town.root(ALDER), town.root(BIRCH)
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])

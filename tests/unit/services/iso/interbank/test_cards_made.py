@@ -1,4 +1,6 @@
-"""A bank makes its hub's card with its root keys, alone or with a colleague, and other banks hand it to theirs."""
+"""A bank signs its gateway descriptor with one or more root keys, and other banks add it to their
+gateways.
+"""
 
 import json
 from types import SimpleNamespace
@@ -20,7 +22,7 @@ ADDRESS = "https://iso.birch.example:7691"
 
 
 def desk_of(hub, key):
-    """The desk of a hub, for whoever holds the spending key of this number."""
+    """Return a gateway's operator desk for the holder of spend key number `key`."""
     folder = hub.folder
     keystore = LocalSigner(spend_key(key).secret).to_keystore("secret", fast=True)
     (folder / f"{key}.json").write_text(json.dumps(keystore))

@@ -1,4 +1,4 @@
-"""`tallystick iso card`, `trust` and `prove` as people type them: what is wrong is one sentence."""
+"""`tallystick iso card`, `trust` and `prove` report each error in one sentence."""
 
 import re
 from pathlib import Path

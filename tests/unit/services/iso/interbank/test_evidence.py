@@ -1,4 +1,4 @@
-"""Either bank proves the message of a payment to somebody who has the genesis file alone."""
+"""Either bank can prove a payment's message to a third party that has only the genesis file."""
 
 import pytest
 from typer.testing import CliRunner

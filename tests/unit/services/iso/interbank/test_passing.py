@@ -1,4 +1,6 @@
-"""A message is at the payee's bank before its payment is ordered, and in the hands of its system once that has settled."""
+"""A message reaches the payee's gateway before its payment is ordered, and the bank's system once
+it settles.
+"""
 
 import pytest
 
@@ -47,7 +49,7 @@ async def test_the_same_message_again_gets_the_same_root_and_another_one_is_refu
     payer, payee = town.root(ALDER), town.root(BIRCH)
     async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, _):
         first = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
-        alder.start()  # its process has died before it could note the root
+        alder.start()  # restart before the root was recorded
         later = handed(town, payer, payee, until_ms=town.now_ms + 900_000)
         assert await alder.passing.hand_over(BIRCH, [later]) == first
         other = handed(town, payer, payee, message=message(Blau="Rot", Petit="Grand"))

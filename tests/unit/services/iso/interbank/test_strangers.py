@@ -1,4 +1,6 @@
-"""Nobody but a bank's own hub speaks for it, and nothing is sent to anybody but the hub on a card that counts."""
+"""Only a bank's own gateway can send on its behalf, and messages go only to a gateway with a
+trusted descriptor.
+"""
 
 import asyncio
 
@@ -21,7 +23,7 @@ def payment_of(town, number=1):
 
 
 def sealed(hub, to, payment, own=None):
-    """An envelope as this hub makes it."""
+    """Return an encrypted envelope from this gateway."""
     own = own or hub.card
     return seal(Batch(1, (_passed(payment),), ()), own, signing(hub, own), to)
 
@@ -31,7 +33,7 @@ def signing(hub, card):
 
 
 def signed_again(envelope, hub):
-    """The same envelope with a genuine signature of this hub."""
+    """Return the envelope re-signed with this gateway's key."""
     bare = structs.replace(envelope, signature=bytes(64))
     signature = signing(hub, hub.card).sign(envelopes._signed(bare))
     return ENVELOPE.encode(structs.replace(bare, signature=signature))
@@ -54,7 +56,7 @@ async def test_an_envelope_counts_only_as_it_was_made_and_for_the_bank_that_it_w
         await refusal(birch, whole + b"\0")
 
         sent = ENVELOPE.decode(whole)
-        seen = structs.replace(sent, card=cedar.card)  # another bank hands in what it has seen
+        seen = structs.replace(sent, card=cedar.card)  # another bank replays the envelope
         assert "signature does not match" in await refusal(birch, ENVELOPE.encode(seen))
         assert "different pair of banks" in await refusal(birch, signed_again(seen, cedar))
         turned = structs.replace(sent, sealed=sent.sealed[:-1] + bytes([sent.sealed[-1] ^ 1]))
