@@ -291,8 +291,8 @@ class FakeNode:
     )
     refusal: Refused | None = None
     hold: threading.Event | None = None
-    room: bool = True
     """If set, submissions block on it, which simulates a slow driver."""
+    room: bool = True
 
     @property
     def reader(self) -> FakeLedger:
