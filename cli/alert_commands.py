@@ -76,7 +76,7 @@ def write_alarms(
         alertmanager=alertmanager,
         relays=tuple(relay or ()),
         frauds=tuple(fraud or ()),
-        doors=tuple(web3 or ()),
+        web3_servers=tuple(web3 or ()),
         hubs=tuple(hub or ()),
         only=tuple(only or ()),
         manual=manual,

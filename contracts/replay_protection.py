@@ -112,7 +112,7 @@ def window_records(
     block: BlockInput,
     consumed: Mapping[int, bytes],
     entries_max: int,
-    lapsing: HeldPaymentExpiry,
+    held_expiry: HeldPaymentExpiry,
 ) -> tuple[dict[bytes, bytes], list[bytes]]:
     """Return the expiry window records that a block changes, and the entries it hashed for closing.
 
@@ -139,7 +139,7 @@ def window_records(
                 next_running(before.running, entries),
             )
         )
-    closing = _WindowCloser(state, block, mark, entries_max, lapsing)
+    closing = _WindowCloser(state, block, mark, entries_max, held_expiry)
     if entries_max:
         closing.work()
     records.update(closing.records)
@@ -167,7 +167,7 @@ class _WindowCloser:
         block: BlockInput,
         mark: WindowsMark,
         entries_max: int,
-        lapsing: HeldPaymentExpiry,
+        held_expiry: HeldPaymentExpiry,
     ) -> None:
         self.oldest_ms = mark.oldest_ms
         self.peaks = Peaks(mark.hashed, mark.peaks)
@@ -177,10 +177,12 @@ class _WindowCloser:
         self._mark = mark
         self._window_ms = block.parameters.window_ms
         self._left = entries_max
-        self._waits = lapsing.waits
+        self._waits = held_expiry.waits
         # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
         # transaction limit.
-        self._lapsing = -(-max(0, entries_max - lapsing.decided) // TRANSACTIONS_PER_EXPIRY)
+        self._expiries_left = -(
+            -max(0, entries_max - held_expiry.decided) // TRANSACTIONS_PER_EXPIRY
+        )
 
     def work(self) -> None:
         """Close expiry windows until the block's budget is used up or none are left."""
@@ -237,9 +239,9 @@ class _WindowCloser:
         """
         for at in [at for at, entry in enumerate(entries) if entry[NAME_BYTES] == _WAITS]:
             if self._waits(entries[at]):
-                if not self._lapsing:
+                if not self._expiries_left:
                     return entries[:at]
-                self._lapsing -= 1
+                self._expiries_left -= 1
         return entries
 
 

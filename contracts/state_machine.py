@@ -255,8 +255,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         level, contracts = LEVELS[1], _RAISING
     made = [_decide(working, checked, contracts) for checked in block.transactions]
     consumed, rejected = consume(block, made)
-    lapsing = HeldPaymentExpiry(len(working.ending), partial(is_still_held, working))
-    windows, closing = window_records(state, block, consumed, entries_max, lapsing)
+    held_expiry = HeldPaymentExpiry(len(working.ending), partial(is_still_held, working))
+    windows, closing = window_records(state, block, consumed, entries_max, held_expiry)
     if level.lapses:
         expire_entries(working, closing)
     ended = settle_resolved(working)

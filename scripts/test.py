@@ -1,6 +1,6 @@
 """Run all checks that a change must pass: lint, formatting, types, import layers and tests.
 
-Tests run in two groups at once. Tests that use clocks, sockets or processes spend much of their
+Tests run in two parallel groups. Tests that use clocks, sockets or processes spend much of their
 time waiting, and run in the foreground, one stage at a time. CPU-bound tests run in the background
 at low priority.
 

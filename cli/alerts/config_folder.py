@@ -51,7 +51,7 @@ class MonitoringOptions:
     alertmanager: str = "127.0.0.1:9093"
     relays: tuple[str, ...] = ()
     """HOST:PORT of each relay. Relays are not listed in network.json."""
-    doors: tuple[str, ...] = ()
+    web3_servers: tuple[str, ...] = ()
     """HOST:PORT of each `tallystick web3 run` server, which uses the books service's
     certificate.
     """
@@ -94,11 +94,11 @@ def write_alarms(
     token = None if wishes.token is None else wishes.token.read_bytes()
     targets = tuple(_target(kind, each, certificates[each.name]) for kind, each in found)
     plain = (*_plain("relay", wishes.relays), *_plain("fraud", wishes.frauds))
-    doors = _targets_with_books_certificate("web3", wishes.doors, targets)
+    web3_servers = _targets_with_books_certificate("web3", wishes.web3_servers, targets)
     hubs = _targets_with_books_certificate("hub", wishes.hubs, targets)
     watched = MonitoredNetwork(
         described.name,
-        (*targets, *plain, *doors, *hubs),
+        (*targets, *plain, *web3_servers, *hubs),
         "" if token is None else TOKEN,
         wishes.alertmanager,
         _token_end(wishes.token, token),
@@ -141,7 +141,7 @@ def _targets_with_books_certificate(
 
 
 def _check_addresses(wishes: MonitoringOptions) -> None:
-    others = (*wishes.relays, *wishes.frauds, *wishes.doors, *wishes.hubs)
+    others = (*wishes.relays, *wishes.frauds, *wishes.web3_servers, *wishes.hubs)
     for address in (wishes.alertmanager, *others):
         if not _ADDRESS.fullmatch(address):
             raise OperationalError(f"{address!r} is not HOST:PORT")

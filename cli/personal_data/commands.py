@@ -251,7 +251,7 @@ async def _erase(
         raise CommandError(
             "MAY_NOT_ERASE", *(f"this person may not be erased: {each}" for each in why_not)
         )
-    _check_request(request, known.somebody.marks)
+    _check_request(request, known.subject.marks)
     signing = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     erased = Erased(settings.name, network, request, "", settings.keep_years, 0, {})
@@ -261,14 +261,14 @@ async def _erase(
         typer.confirm("Permanently erase this person?", abort=True, err=True)
     incomplete = None
     try:
-        keys, gone = await erasure.erase(books, KINDS, known.somebody)
+        keys, gone = await erasure.erase(books, KINDS, known.subject)
     except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
         keys, gone, incomplete = error.keys, error.records, error
     erased_at = datetime.now(UTC).isoformat(timespec="seconds")
-    ids = [each.hex() for each in known.somebody.ids]
+    ids = [each.hex() for each in known.subject.ids]
     erased = replace(erased, erased_at=erased_at, keys=keys, records=gone, key_ids=ids)
     content = signed(erased, *signing)
-    namesakes = _namesakes(books, known.somebody.marks)
+    namesakes = _namesakes(books, known.subject.marks)
     write_output(file, content, replace=False)
     if incomplete is not None:
         raise CommandError("ERASURE_INCOMPLETE", str(incomplete), f"the certificate is {file}")

@@ -30,7 +30,7 @@ def document_of(known: SubjectData, keep_years: int, today: date) -> dict[str, A
     """
     last_ms = known.last_ms()
     return {
-        "marks": list(known.somebody.marks),
+        "marks": list(known.subject.marks),
         "accounts": [
             {
                 "account": each.account.hex(),
@@ -56,7 +56,7 @@ def document_of(known: SubjectData, keep_years: int, today: date) -> dict[str, A
 
 def lines_of(known: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
-    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in known.somebody.marks)]
+    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in known.subject.marks)]
     for each in known.accounts:
         held = ", ".join(
             f"{money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"

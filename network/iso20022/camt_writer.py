@@ -179,9 +179,9 @@ def _summary(report: Report) -> str:
 
     def total(tag: str, amounts: Sequence[int]) -> str:
         text = format_amount(sum(map(abs, amounts)), report.money.decimals)
-        room = len(text.replace(".", "")) <= 18
+        sum_fits = len(text.replace(".", "")) <= 18
         return branch(
-            tag, leaf("NbOfNtries", str(len(amounts))), leaf("Sum", text if room else None)
+            tag, leaf("NbOfNtries", str(len(amounts))), leaf("Sum", text if sum_fits else None)
         )
 
     moved = [each.moved_minor for each in report.entries]

@@ -2,7 +2,7 @@
 
 An entry is account (20 bytes) ‖ id (32) ‖ digest (32) ‖ flag (1) ‖ body id (32). An open window's
 record has an entry count and a running hash. Once no block can add to the window, its sorted
-entries become the leaves of an RFC 6962 tree. The `expiry_windows` record marks the time before which all
+entries become the leaves of an RFC 6962 tree. The `windows` record marks the time before which all
 windows are closed; a closed window without a record had no entries.
 
 `tallystick.contracts.replay_protection` closes windows, and `tallystick.network.proofs.non_inclusion` builds
@@ -83,7 +83,7 @@ class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class WindowsMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `expiry_windows` record, which tracks the progress of closing expiry windows.
+    """The `windows` record, which tracks the progress of closing expiry windows.
 
     Windows are identified by their start time in milliseconds.
     """

@@ -30,7 +30,7 @@ class FirstApproval(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The state record of a held payment, which is deleted when the payment is resolved.
 
-    Its key is `hold_records/` ‖ payer's bank (u32) ‖ digest.
+    Its key is `waiting/` ‖ payer's bank (u32) ‖ digest.
     """
 
     format: Literal[1]

@@ -59,7 +59,7 @@ def key_of(name: str) -> bytes:
     """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
 
     Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
-    `rules` and `validator_set`, where ID is 40 hex digits.
+    `rules` and `members`, where ID is 40 hex digits.
     """
     found = _NAME.fullmatch(name)
     if found is None:

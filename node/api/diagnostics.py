@@ -41,10 +41,10 @@ async def evidence(request: web.Request) -> web.Response:
     first = height_of("from", request.query.get("from", "0"))
     found = request.app[PARTS].node.reader.evidence()
     told: list[dict[str, object]] = []
-    room = bounds.EVIDENCE_BYTES_PER_ANSWER_MAX
+    bytes_left = bounds.EVIDENCE_BYTES_PER_ANSWER_MAX
     for file in found[first:]:
-        room -= len(evidence_to_bytes(file))
-        if told and room < 0:
+        bytes_left -= len(evidence_to_bytes(file))
+        if told and bytes_left < 0:
             break
         told.append(evidence_to_document(file))
     answer = schemas.EvidenceResponse(evidence=told, total=len(found))

@@ -160,12 +160,12 @@ async def _with_receipts(
     """Add the transactions at `places` (height to indexes) and their receipts to `answer`, up to
     the response size limit.
     """
-    reader, room = request.app[PARTS].node.reader, bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    reader, bytes_left = request.app[PARTS].node.reader, bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     transactions: list[str] = []
     bundles: list[str] = []
     for height, indexes in sorted(places.items()):
         block = reader.block(height)
-        if block is None or room <= 0:
+        if block is None or bytes_left <= 0:
             break
         # A payment that was decided in a later block than the one that ordered it has no bytes in
         # this block. Clients fetch those receipts individually.
@@ -180,7 +180,7 @@ async def _with_receipts(
         )
         transactions += raws
         bundles.append(bundle.hex())
-        room -= len(bundles[-1]) + sum(map(len, raws))
+        bytes_left -= len(bundles[-1]) + sum(map(len, raws))
     return answer.model_copy(update={"transactions": transactions, "bundles": bundles})
 
 

@@ -124,15 +124,15 @@ async def _json_answer(request: web.Request, body: bytes) -> web.Response:
         return refusal
     results: list[schemas.TransactionResult] = []
     batches: dict[bytes, schemas.Batch] = {}
-    room = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     for number, (raw, answer) in enumerate(zip(raws, answers, strict=True), start=1):
         if answer.batch and answer.batch not in batches:
             batches[answer.batch] = _batch(answer)
-        told = answer if room > 0 else _without_receipt(answer)
+        told = answer if bytes_left > 0 else _without_receipt(answer)
         batch = None if once else batches.get(answer.batch)
         result = await result_of(request, raw, told, batch)
         if result.receipt is not None:
-            room -= len(msgspec.json.encode(result.receipt))
+            bytes_left -= len(msgspec.json.encode(result.receipt))
         results.append(result)
         if not number % RESULTS_AT_ONCE:
             await asyncio.sleep(0)
@@ -362,12 +362,12 @@ async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Respon
         if answer.state == "final":
             places[answer.height].add(answer.index)
     bundles: dict[int, bytes] = {}
-    room = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
+    bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     for height, indexes in sorted(places.items()):
-        if room <= 0:
+        if bytes_left <= 0:
             break
         bundles[height] = await turns.bundle(reader, height, tuple(sorted(indexes)), is_customer)
-        room -= len(bundles[height])
+        bytes_left -= len(bundles[height])
     rows = []
     for answer in answers:
         told = answer if answer.height in bundles else _without_receipt(answer)

@@ -49,11 +49,11 @@ class StagingFolder:
         """Whether the replacement ledger is complete and only the swap remains."""
         return self._folder.has(self._ready)
 
-    def open(self, *, anew: bool = False) -> WritableStore:
-        """Open the partially built ledger. Start from scratch if `anew` is True or the ledger
+    def open(self, *, from_scratch: bool = False) -> WritableStore:
+        """Open the partially built ledger. Start from scratch if `from_scratch` is True or the ledger
         cannot be read.
         """
-        if anew:
+        if from_scratch:
             self.drop()
         try:
             return self._folder.make(self._name)

@@ -55,7 +55,7 @@ def write_in_time(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX)
     def run() -> None:
         try:
             done.put(write())
-        except Exception as error:  # noqa: BLE001  # raised below, where somebody waits
+        except Exception as error:  # noqa: BLE001  # re-raised below, in the waiting thread
             done.put(error)
 
     threading.Thread(target=run, name="diagnosis", daemon=True).start()

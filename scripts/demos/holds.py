@@ -25,7 +25,7 @@ GOVERNOR = ("--as", "central-bank")
 BANK = ("--as", "bank-a")
 WINDOW_S = 5
 """The length of an expiry window. It is short so that a payment expires during the demo."""
-LAPSES_S = 10
+EXPIRY_S = 10
 SECONDS_MAX = 60.0
 
 LIMITS = """\
@@ -60,7 +60,7 @@ def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
     story = HeldPaymentsDemo(stage, network)
     with Load(network) as load:
         held = story.raise_level() and story.open_accounts()
-    held = held and story.wait() and story.decide() and story.lapse() and story.explain()
+    held = held and story.wait() and story.decide() and story.expire() and story.explain()
     facts = story.facts | {"payments": load.settled}
     nodes = [name for name in network.running if name != BOOKS]
     facts["state_roots"] = network.wait_same_state(nodes)
@@ -131,7 +131,7 @@ class HeldPaymentsDemo:
         for name, amount, more in (
             ("let go", "8000.00", ()),
             ("refused", "3000.00", ()),
-            ("lapsed", "2000.00", ("--valid-for", str(LAPSES_S))),
+            ("lapsed", "2000.00", ("--valid-for", str(EXPIRY_S))),
         ):
             words = ("pay", shop, amount, "USD", "--may-wait", *more, *self.by("alice"))
             self.waiting[name] = self.json(*words)
@@ -157,7 +157,7 @@ class HeldPaymentsDemo:
         held &= self.stage.check(second == 0 and self.facts["let go"] == "settled", "the second approval released the payment")  # fmt: skip
         return self.stage.check(denied == 0 and self.facts["refused"] == "rejected", "the second payment was denied") and held  # fmt: skip
 
-    def lapse(self) -> bool:
+    def expire(self) -> bool:
         ends_s = time.monotonic() + SECONDS_MAX
         while (state := self.state("lapsed")) == "interim" and time.monotonic() < ends_s:
             time.sleep(0.5)

@@ -130,7 +130,7 @@ class BankServices:
 
 
 def create_bank_services(network: LocalNetwork, bics: Iterable[str]) -> list[BankServices]:
-    """Create an `BankServices` for each bank that has a validator, in the order of the banks."""
+    """Create a `BankServices` for each bank that has a validator, in the order of the banks."""
     first = urlsplit(network.document["endpoints"][0]["url"]).port or 0
     banks = dict(zip(network.members, bics, strict=True))
     port = free_ports(2 * len(banks), first + 100)

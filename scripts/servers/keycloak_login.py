@@ -39,14 +39,14 @@ def code(totp: str, at_s: float) -> str:
     return f"{number % 1_000_000:06}"
 
 
-def sign_in(pages: str, person: SignOn, believed: Sequence[Path] = ()) -> str:
+def sign_in(pages: str, person: SignOn, trusted: Sequence[Path] = ()) -> str:
     """Sign a user in to the web pages at the URL `pages`, and return the user name that the first
     page shows.
 
-    `believed` lists the certificates to trust for that server. On failure, raises `ScriptError` with
+    `trusted` lists the certificates to trust for that server. On failure, raises `ScriptError` with
     the text of the last page.
     """
-    browser = _Browser((person.authority, *believed))
+    browser = _Browser((person.authority, *trusted))
     address = f"{pages.rstrip('/')}/sign-in/with/{quote(person.bank, safe='')}"
     page = browser.open(address)
     page = browser.send(page, username=person.person, password=person.password)
@@ -74,9 +74,9 @@ class _Page:
 
 
 class _Browser:
-    def __init__(self, believed: Sequence[Path]) -> None:
+    def __init__(self, trusted: Sequence[Path]) -> None:
         context = ssl.create_default_context()
-        for path in believed:
+        for path in trusted:
             context.load_verify_locations(path)
         self._opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}),

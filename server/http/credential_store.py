@@ -101,7 +101,7 @@ class CredentialStore:
         self._listed = {each.certificate_pem for each in listed} | authorities
 
     def gate(self, metrics_open_on_loopback: bool = False) -> AccessControl:
-        """Return a `AccessControl` that authenticates requests with these credentials."""
+        """Return an `AccessControl` that authenticates requests with these credentials."""
         return AccessControl(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
 
     def context(self, certificate: Path, key: Path) -> ssl.SSLContext:

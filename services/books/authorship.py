@@ -53,48 +53,48 @@ def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     notes.conceal_plain_authors(connection, vault)
 
 
-def _is_user(somebody: DataSubject) -> bool:
-    return any(mark.startswith(USER) for mark in somebody.marks)
+def _is_user(subject: DataSubject) -> bool:
+    return any(mark.startswith(USER) for mark in subject.marks)
 
 
-def _by(column: Column[Any], somebody: DataSubject) -> ColumnElement[bool]:
+def _by(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
     id_in_hex = func.substr(column, func.length(column) - (2 * ID_BYTES - 1))
-    return id_in_hex.in_([each.hex() for each in somebody.ids])
+    return id_in_hex.in_([each.hex() for each in subject.ids])
 
 
-def _note_rows(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Row[Any]]:
-    own = tuple(map(pseudonym, somebody.ids))
+def _note_rows(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Row[Any]]:
+    own = tuple(map(pseudonym, subject.ids))
     for rows in batched(connection.execute(select(NOTES)).all()):
         yield from (row for row, note in notes.opened(vault, rows) if note.author.endswith(own))
 
 
-def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> list[Record]:
-    if not _is_user(somebody):
+def _about(connection: Connection, vault: Vault, subject: DataSubject) -> list[Record]:
+    if not _is_user(subject):
         return []
-    actions = [(row.written_ms, "wrote a note") for row in _note_rows(connection, vault, somebody)]
+    actions = [(row.written_ms, "wrote a note") for row in _note_rows(connection, vault, subject)]
     for column, when, action in _COLUMNS:
-        times = connection.scalars(select(when).where(_by(column, somebody)))
+        times = connection.scalars(select(when).where(_by(column, subject)))
         actions += [(when_ms, action) for when_ms in times]
     return [Record(when_ms, {"action": action}) for when_ms, action in sorted(actions)]
 
 
-def _erase(connection: Connection, somebody: DataSubject) -> int:
-    if somebody.marks and not _is_user(somebody):
+def _erase(connection: Connection, subject: DataSubject) -> int:
+    if subject.marks and not _is_user(subject):
         return 0
     return sum(
         connection.execute(
-            update(column.table).where(_by(column, somebody)).values({column: ERASED_AUTHOR})
+            update(column.table).where(_by(column, subject)).values({column: ERASED_AUTHOR})
         ).rowcount
         for column, _, _ in _COLUMNS
     )
 
 
-def _shared(connection: Connection, vault: Vault, somebody: DataSubject, held: DataSubject) -> int:
-    if not _is_user(somebody):
+def _shared(connection: Connection, vault: Vault, subject: DataSubject, held: DataSubject) -> int:
+    if not _is_user(subject):
         return 0
     ids, accounts = set(held.ids), set(held.accounts)
-    count = sum(row.account in accounts for row in _note_rows(connection, vault, somebody))
-    wrote = _by(PAYEES.c.author, somebody) | _by(PAYEES.c.ended_by, somebody)
+    count = sum(row.account in accounts for row in _note_rows(connection, vault, subject))
+    wrote = _by(PAYEES.c.author, subject) | _by(PAYEES.c.ended_by, subject)
     count += sum(each in ids for each in connection.scalars(select(PAYEES.c.person).where(wrote)))
     current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     tables = tables_of(connection.execute(current).scalar_one())
@@ -105,7 +105,7 @@ def _shared(connection: Connection, vault: Vault, somebody: DataSubject, held: D
             .select_from(table)
             .join(tables.payments, payments.position == table.c.position)
             .join(tables.accounts, parties.number.in_([payments.payer, payments.payee]))
-            .where(_by(table.c.author, somebody))
+            .where(_by(table.c.author, subject))
         )
         count += len({position for position, account in judged if account in accounts})
     return count

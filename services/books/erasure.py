@@ -42,7 +42,7 @@ class SubjectAccount:
 class SubjectData:
     """All data stored about one data subject."""
 
-    somebody: DataSubject
+    subject: DataSubject
     accounts: tuple[SubjectAccount, ...]
     records: Mapping[str, Sequence[Record]]
     """The person's records, by kind."""
@@ -88,31 +88,31 @@ class SubjectData:
 async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) -> SubjectData:
     """Read all data about a person from one consistent snapshot."""
     vault = books.keys
-    somebody = DataSubject(*await asyncio.to_thread(vault.same, person))
+    subject = DataSubject(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
 
     def read(look: ReadSnapshot) -> SubjectData:
-        records = {kind.name: tuple(kind.about(look.connection, vault, somebody)) for kind in kinds}
-        accounts = tuple(_account(look, account) for account in somebody.accounts)
-        protected = count_protected(look.connection, vault, kinds, somebody)
-        return SubjectData(somebody, accounts, records, hold, protected)
+        records = {kind.name: tuple(kind.about(look.connection, vault, subject)) for kind in kinds}
+        accounts = tuple(_account(look, account) for account in subject.accounts)
+        protected = count_protected(look.connection, vault, kinds, subject)
+        return SubjectData(subject, accounts, records, hold, protected)
 
     return await books.ask(read)
 
 
 def count_protected(
-    connection: Connection, vault: Vault, kinds: Sequence[Kind], somebody: DataSubject
+    connection: Connection, vault: Vault, kinds: Sequence[Kind], subject: DataSubject
 ) -> int:
     """Count the person's records that are shared with other people who are under a legal hold."""
     ids, marks = vault.all_held()
     held = DataSubject(
-        tuple(each for each in ids if each not in somebody.ids),
-        tuple(each for each in marks if each not in somebody.marks),
+        tuple(each for each in ids if each not in subject.ids),
+        tuple(each for each in marks if each not in subject.marks),
     )
     if not held.ids:
         return 0
-    unlinked = (kind.shared(connection, vault, somebody, held) for kind in kinds if kind.shared)
-    return count_shared(connection, somebody.ids, held.ids) + sum(unlinked)
+    unlinked = (kind.shared(connection, vault, subject, held) for kind in kinds if kind.shared)
+    return count_shared(connection, subject.ids, held.ids) + sum(unlinked)
 
 
 def _protected_message(count: int) -> str:
@@ -144,7 +144,7 @@ async def payments_of(books: Books, account: bytes) -> list[Line]:
 
 
 async def erase(
-    books: Books, kinds: Sequence[Kind], somebody: DataSubject, wait_s: float = KEY_CACHE_S
+    books: Books, kinds: Sequence[Kind], subject: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period (`SubjectData.obstacles`).
 
@@ -167,14 +167,14 @@ async def erase(
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         # A hold may have been placed while the operator was reading the confirmation prompt.
-        if hold := vault.held(somebody.ids[0]):
+        if hold := vault.held(subject.ids[0]):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
-        if protected := count_protected(connection, vault, kinds, somebody):
+        if protected := count_protected(connection, vault, kinds, subject):
             raise OperationalError(f"nothing was erased: {_protected_message(protected)}")
-        return delete_records(connection, kinds, somebody)
+        return delete_records(connection, kinds, subject)
 
     gone = await books.database.keep(delete_unless_held)
-    keys = await destroy_keys(books, kinds, somebody.ids, wait_s)
+    keys = await destroy_keys(books, kinds, subject.ids, wait_s)
     try:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
@@ -196,13 +196,13 @@ class ScrubFailed(OperationalError):
 
 
 def delete_records(
-    connection: Connection, kinds: Sequence[Kind], somebody: DataSubject
+    connection: Connection, kinds: Sequence[Kind], subject: DataSubject
 ) -> dict[str, int]:
     """Delete a person's records and log the erasure in the store. Return the count for each
     kind.
     """
-    gone = {kind.name: kind.erase(connection, somebody) for kind in kinds}
-    log_erased(connection, somebody.ids)
+    gone = {kind.name: kind.erase(connection, subject) for kind in kinds}
+    log_erased(connection, subject.ids)
     return gone
 
 

@@ -30,14 +30,14 @@ async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonI
     """Split a wrongly merged person according to directory corrections. Return whether anything
     changed.
     """
-    somebody, entries = await _read(books, person)
+    subject, entries = await _read(books, person)
     if len({name_mark(each.payee.name) for each in entries}) <= 1:
         return False
-    parts = partition(somebody.marks, entries)
-    homes = await books.database.keep(_homes, books.keys, somebody, entries, parts)
-    if len(parts) == 1 and set(homes.values()) <= set(somebody.marks):
+    parts = partition(subject.marks, entries)
+    homes = await books.database.keep(_homes, books.keys, subject, entries, parts)
+    if len(parts) == 1 and set(homes.values()) <= set(subject.marks):
         return False
-    await _split(books, kinds, somebody, parts, homes)
+    await _split(books, kinds, subject, parts, homes)
     return True
 
 
@@ -49,8 +49,8 @@ async def separate(
     Raises:
         OperationalError: No identifier would remain, or an active entry links the two people.
     """
-    somebody, entries = await _read(books, person)
-    staying = {mark for mark in somebody.marks if not mark.startswith(NAME)} - set(leaving)
+    subject, entries = await _read(books, person)
+    staying = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(leaving)
     if not staying:
         raise OperationalError("the person has no other identifier; there is nothing to separate")
     parts = [Part(staying), Part(set(leaving))]
@@ -63,25 +63,25 @@ async def separate(
             )
         for part in sides:
             part.names.add(name_mark(entry.payee.name))
-    homes = await books.database.keep(_homes, books.keys, somebody, entries, parts)
-    await _split(books, kinds, somebody, parts, homes)
+    homes = await books.database.keep(_homes, books.keys, subject, entries, parts)
+    await _split(books, kinds, subject, parts, homes)
 
 
 async def _read(books: Books, person: PersonId) -> tuple[DataSubject, list[Entry]]:
-    somebody = DataSubject(*await asyncio.to_thread(books.keys.same, person))
+    subject = DataSubject(*await asyncio.to_thread(books.keys.same, person))
 
     def entries(connection: Connection) -> list[Entry]:
         return payee_directory.entries(
-            connection, books.keys, linked(connection, payee_directory.KIND, somebody.ids)
+            connection, books.keys, linked(connection, payee_directory.KIND, subject.ids)
         )
 
-    return somebody, await books.database.keep(entries)  # not from a replica, which may lag
+    return subject, await books.database.keep(entries)  # not from a replica, which may lag
 
 
 def _homes(
     connection: Connection,
     vault: Vault,
-    somebody: DataSubject,
+    subject: DataSubject,
     entries: Sequence[Entry],
     parts: Sequence[Part],
 ) -> dict[Entry, str]:
@@ -89,7 +89,7 @@ def _homes(
     return {
         entry: home_of(entry, parts) or _corrected_to(connection, vault, entry) or own[0]
         for entry in entries
-        if (own := marks_in(entry, somebody.marks))
+        if (own := marks_in(entry, subject.marks))
     }
 
 
@@ -116,7 +116,7 @@ def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | N
 async def _split(
     books: Books,
     kinds: Sequence[Kind],
-    somebody: DataSubject,
+    subject: DataSubject,
     parts: Sequence[Part],
     homes: Mapping[Entry, str],
 ) -> None:
@@ -124,8 +124,8 @@ async def _split(
     cipher = vault.mark_cipher
 
     def split_keys(keys: Connection) -> tuple[Separation, list[set[bytes]]]:
-        owners = person_keys.split_shared_keys(keys, cipher, somebody.ids[0])
-        ids = person_keys.ids_of(keys, somebody.ids[0])
+        owners = person_keys.split_shared_keys(keys, cipher, subject.ids[0])
+        ids = person_keys.ids_of(keys, subject.ids[0])
         leaving = [{owners[mark] for mark in part.marks} for part in parts[1:]]
         separation = Separation(
             frozenset(map(PersonId, ids)), {mark: PersonId(id_) for mark, id_ in owners.items()}

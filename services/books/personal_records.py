@@ -35,9 +35,9 @@ TOKEN_BATCH_ROWS: Final = 1_000
 
 
 def _references_about(
-    connection: Connection, vault: Vault, somebody: DataSubject
+    connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Record]:
-    for row in _reference_rows(connection, somebody):
+    for row in _reference_rows(connection, subject):
         for (account, id_), text in payment_references.read(vault, [row]).items():
             yield Record(
                 row.noted_ms,
@@ -45,22 +45,22 @@ def _references_about(
             )
 
 
-def _erase_references(connection: Connection, somebody: DataSubject) -> int:
-    named = [(row.account, row.id) for row in _reference_rows(connection, somebody)]
+def _erase_references(connection: Connection, subject: DataSubject) -> int:
+    named = [(row.account, row.id) for row in _reference_rows(connection, subject)]
     for some in batched(named):
         connection.execute(delete(REFERENCES).where(payment_references.matches_payments(some)))
     return len(named)
 
 
-def _reference_rows(connection: Connection, somebody: DataSubject) -> Iterator[Row[Any]]:
+def _reference_rows(connection: Connection, subject: DataSubject) -> Iterator[Row[Any]]:
     """Yield the references of payments that the person sent or received, since either may name
     them.
     """
-    own = _own(REFERENCES, somebody)
+    own = _own(REFERENCES, subject)
     seen: set[PaymentKey] = set()
     for where in (
         own,
-        *map(payment_references.matches_payments, batched(paid_to(connection, somebody.accounts))),
+        *map(payment_references.matches_payments, batched(paid_to(connection, subject.accounts))),
     ):
         for row in connection.execute(
             select(REFERENCES).where(where).order_by(REFERENCES.c.noted_ms)
@@ -103,39 +103,39 @@ def _renew_references(connection: Connection, vault: Vault, after: After | None)
     return (rows[-1].account, rows[-1].id) if rows else None
 
 
-def _notes_about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
+def _notes_about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
     rows = connection.execute(
-        select(NOTES).where(NOTES.c.account.in_(somebody.accounts)).order_by(NOTES.c.number)
+        select(NOTES).where(NOTES.c.account.in_(subject.accounts)).order_by(NOTES.c.number)
     ).all()
     for note in notes.read(vault, rows):
         yield Record(note.written_ms, {"note": note.text, "author": note.author})
 
 
-def _erase_notes(connection: Connection, somebody: DataSubject) -> int:
-    return connection.execute(delete(NOTES).where(_own(NOTES, somebody))).rowcount
+def _erase_notes(connection: Connection, subject: DataSubject) -> int:
+    return connection.execute(delete(NOTES).where(_own(NOTES, subject))).rowcount
 
 
-def _webhook_rows(connection: Connection, somebody: DataSubject) -> Sequence[Row[Any]]:
+def _webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
     """Return the webhooks that the person created or that cover only their account.
 
     The table is small, so it is scanned in full.
     """
     rows = connection.execute(select(WEBHOOKS).order_by(WEBHOOKS.c.number)).all()
-    ids = set(somebody.ids)
+    ids = set(subject.ids)
     return [
         row
         for row in rows
-        if row.account in somebody.accounts or ids.intersection(decode_people(row.people))
+        if row.account in subject.accounts or ids.intersection(decode_people(row.people))
     ]
 
 
-def _webhooks_about(connection: Connection, _: Vault, somebody: DataSubject) -> Iterable[Record]:
-    for row in _webhook_rows(connection, somebody):
+def _webhooks_about(connection: Connection, _: Vault, subject: DataSubject) -> Iterable[Record]:
+    for row in _webhook_rows(connection, subject):
         yield Record(row.made_ms, {"address": row.url})
 
 
-def _erase_webhooks(connection: Connection, somebody: DataSubject) -> int:
-    numbers = [row.number for row in _webhook_rows(connection, somebody)]
+def _erase_webhooks(connection: Connection, subject: DataSubject) -> int:
+    numbers = [row.number for row in _webhook_rows(connection, subject)]
     connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook.in_(numbers)))
     return connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number.in_(numbers))).rowcount
 
@@ -160,20 +160,20 @@ def _next(
     return connection.execute(some).all()
 
 
-def _own(table: Table, somebody: DataSubject) -> ColumnElement[bool]:
+def _own(table: Table, subject: DataSubject) -> ColumnElement[bool]:
     """Return a condition that matches a person's rows by account.
 
     If the person's identifiers are lost, it matches by person id, which requires a full scan.
     """
-    if somebody.marks:
-        return table.c.account.in_(somebody.accounts)
-    return table.c.people.in_(somebody.ids)
+    if subject.marks:
+        return table.c.account.in_(subject.accounts)
+    return table.c.people.in_(subject.ids)
 
 
 def _shared_references(
-    connection: Connection, _: Vault, somebody: DataSubject, held: DataSubject
+    connection: Connection, _: Vault, subject: DataSubject, held: DataSubject
 ) -> int:
-    own = {(row.account, row.id) for row in _reference_rows(connection, somebody)}
+    own = {(row.account, row.id) for row in _reference_rows(connection, subject)}
     if not own:
         return 0
     payers = set(held.accounts)
@@ -182,9 +182,9 @@ def _shared_references(
 
 
 def _shared_webhooks(
-    connection: Connection, _: Vault, somebody: DataSubject, held: DataSubject
+    connection: Connection, _: Vault, subject: DataSubject, held: DataSubject
 ) -> int:
-    own = {row.number for row in _webhook_rows(connection, somebody)}
+    own = {row.number for row in _webhook_rows(connection, subject)}
     return sum(row.number in own for row in _webhook_rows(connection, held))
 
 

@@ -104,8 +104,8 @@ async def connect(url: str, wanted: str, settings: dict[str, str]) -> Any:
             _LATE.add(task)
             task.add_done_callback(_give_up)
     if chosen is None:  # prefer errors that the operator can fix
-        mend = [error for error in refused if not isinstance(error, OSError)]
-        raise next(iter(mend or refused), TimeoutError("no database server responded"))
+        actionable = [error for error in refused if not isinstance(error, OSError)]
+        raise next(iter(actionable or refused), TimeoutError("no database server responded"))
     return chosen
 
 

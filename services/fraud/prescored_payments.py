@@ -49,26 +49,26 @@ class InFlightPayments:
         of the payer's later payments.
         """
         key = payment.payer, payment.asset
-        his = self._payers.use(key, _PayerInFlight())
+        in_flight = self._payers.use(key, _PayerInFlight())
         still = [
             each
-            for each in his.payments
+            for each in in_flight.payments
             if abs(each.time_ms - payment.time_ms) <= self._lasts_ms  # node clocks may be wrong
             and each.digest_end != payment.digest_end
         ]
-        if len(still) < len(his.payments):
-            his.payments, his.part = still, None
-        if his.payments:
-            if his.part is None:
-                his.part = self._memory.part(payment)
-                for each in his.payments:
-                    _as_if_settled(his.part, each)
-            payment = replace(payment, time_ms=max(payment.time_ms, his.part.time_ms))
-            found = self._memory.features_after(his.part, payment)
-            _as_if_settled(his.part, payment)
+        if len(still) < len(in_flight.payments):
+            in_flight.payments, in_flight.part = still, None
+        if in_flight.payments:
+            if in_flight.part is None:
+                in_flight.part = self._memory.part(payment)
+                for each in in_flight.payments:
+                    _as_if_settled(in_flight.part, each)
+            payment = replace(payment, time_ms=max(payment.time_ms, in_flight.part.time_ms))
+            found = self._memory.features_after(in_flight.part, payment)
+            _as_if_settled(in_flight.part, payment)
         else:
             found = self._memory.features(payment)
-        his.payments = [*his.payments[1 - LAST_MAX :], payment]
+        in_flight.payments = [*in_flight.payments[1 - LAST_MAX :], payment]
         return found
 
     def ordered(self, payment: ObservedPayment) -> None:
@@ -78,10 +78,12 @@ class InFlightPayments:
         if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
             theirs.part = None
         key = payment.payer, payment.asset
-        if (his := self._payers.get(key)) is not None:
-            his.part = None
-            his.payments = [each for each in his.payments if each.digest_end != payment.digest_end]
-            if not his.payments:
+        if (in_flight := self._payers.get(key)) is not None:
+            in_flight.part = None
+            in_flight.payments = [
+                each for each in in_flight.payments if each.digest_end != payment.digest_end
+            ]
+            if not in_flight.payments:
                 del self._payers[key]
 
 

@@ -107,7 +107,7 @@ class ScoringStream:
         """Write pending results and the service's health to the database. If that fails, raise
         `OperationalError` and keep the results for a retry.
         """
-        while self._record.explain():  # noqa: ASYNC110  # whoever asks gets his turn in between
+        while self._record.explain():  # noqa: ASYNC110  # requests are served between steps
             await asyncio.sleep(0)
         health = self._health()
         await self._books.database.write(write, self._record, health, unix_ms())

@@ -39,7 +39,7 @@ _ANSWER: Final = Tag(b"tallystick/iso/answer")
 _OTHER: Final = Tag(b"tallystick/iso/other-content")
 _STAMP: Final = re.compile(rb"<GrpHdr><MsgId>[^<]*</MsgId><CreDtTm>[^<]*</CreDtTm>")
 _ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
-"""An order is the same whoever submits it and whenever the file was created."""
+"""An order's identity does not depend on its submitter or on the file's creation time."""
 
 
 def is_payment_message(message: Message) -> bool:

@@ -18,8 +18,8 @@ from tallystick.services.personal_data.tables import linked, relink
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
-    rows = store.found(connection, linked(connection, store.KIND, somebody.ids)).values()
+def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    rows = store.found(connection, linked(connection, store.KIND, subject.ids)).values()
     ordered = sorted(rows, key=lambda row: row.number)
     messages = unsealed(vault, ((row.people, row.sealed) for row in ordered))
     for row, message in zip(ordered, messages, strict=True):
@@ -28,8 +28,8 @@ def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Itera
             yield Record(row.came_ms, says | {"document": message.canonical.decode()})
 
 
-def _erase(connection: Connection, somebody: DataSubject) -> int:
-    keys = linked(connection, store.KIND, somebody.ids)
+def _erase(connection: Connection, subject: DataSubject) -> int:
+    keys = linked(connection, store.KIND, subject.ids)
     store.forget(connection, keys)
     return len(keys)
 

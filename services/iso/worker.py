@@ -91,18 +91,18 @@ class GatewayWorker:
 
     async def run(self) -> None:
         """Process due messages until cancelled."""
-        room = asyncio.Semaphore(BATCHES_MAX)
+        batch_slots = asyncio.Semaphore(BATCHES_MAX)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_informed())
             while True:
-                await room.acquire()
+                await batch_slots.acquire()
                 rows = await self._due()
                 if rows:
                     self._busy |= dict.fromkeys(row.number for row in rows)
                     task = group.create_task(self._work(rows))
-                    task.add_done_callback(lambda _: room.release())
+                    task.add_done_callback(lambda _: batch_slots.release())
                     continue
-                room.release()
+                batch_slots.release()
                 self._called.clear()
                 try:
                     async with asyncio.timeout(POLL_INTERVAL_S):

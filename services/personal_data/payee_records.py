@@ -23,8 +23,8 @@ RENEWED: Final = 1_000
 """Number of entries whose search tokens are rewritten per transaction."""
 
 
-def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
-    ids = sorted(linked(connection, KIND, somebody.ids))
+def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    ids = sorted(linked(connection, KIND, subject.ids))
     for entry in entries(connection, vault, ids):
         payee = entry.payee
         says = {
@@ -42,12 +42,12 @@ def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Itera
                 "iban": iban_mark(payee.iban),
                 "number": number_mark(payee.bic, payee.number),
             }
-            says |= {field: "" for field, each in marks.items() if each not in somebody.marks}
+            says |= {field: "" for field, each in marks.items() if each not in subject.marks}
         yield Record(entry.added_ms, {name: text for name, text in says.items() if text})
 
 
-def _erase(connection: Connection, somebody: DataSubject) -> int:
-    ids = linked(connection, KIND, somebody.ids)
+def _erase(connection: Connection, subject: DataSubject) -> int:
+    ids = linked(connection, KIND, subject.ids)
     for some in batched(ids):
         connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(some)))
         connection.execute(delete(PAYEES).where(PAYEES.c.id.in_(some)))

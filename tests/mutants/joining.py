@@ -110,8 +110,8 @@ def a_torn_join_is_taken_for_a_whole_one(patch: pytest.MonkeyPatch) -> None:
     """
     honest = StagingFolder.open
 
-    def begin(self: StagingFolder, *, anew: bool = False) -> WritableStore:
-        made = honest(self, anew=anew)
+    def begin(self: StagingFolder, *, from_scratch: bool = False) -> WritableStore:
+        made = honest(self, from_scratch=from_scratch)
         self.set_ready()
         return made
 

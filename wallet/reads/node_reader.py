@@ -322,7 +322,7 @@ class Reader:
         """Return the responding node's TLS key hash and its height. The height is None if it did
         not respond.
         """
-        async with self._endpoints.anew(endpoint) as way:
+        async with self._endpoints.fresh_connection(endpoint) as way:
             status = (await self._status(way)).status
             key = next(iter(way.keys), endpoint.entry.pin)
         return key, None if status is None else status.height

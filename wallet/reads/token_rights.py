@@ -22,7 +22,7 @@ async def reads_the_ledger(endpoints: Endpoints, checker: Checker) -> bool:
     refused: set[bytes] = set()
     for endpoint in endpoints.ordered():
         with suppress(Silent, Untrusted):
-            async with endpoints.anew(endpoint) as way:
+            async with endpoints.fresh_connection(endpoint) as way:
                 answer = await endpoints.call(way, "GET", "/v1/records?name=members")
             if answer.status == 200:
                 checker.record(answer.node, answer.body, key_of("members"))

@@ -237,7 +237,7 @@ class RetryingSubmission:
             async with self._endpoints.connection(endpoint, self._attempt_s(endpoint)):
                 began_s = self._endpoints.asked(endpoint, self._wait)
                 if self._tracker.doubted:
-                    async with self._endpoints.anew(endpoint) as way:
+                    async with self._endpoints.fresh_connection(endpoint) as way:
                         answer = await self._submit(way, self._attempt_s(endpoint))
                 else:
                     answer = await self._submit(endpoint, self._attempt_s(endpoint))
@@ -391,7 +391,7 @@ async def prove_expired(
     waits = False
     for endpoint in endpoints.ordered():
         try:
-            async with endpoints.anew(endpoint) as way:
+            async with endpoints.fresh_connection(endpoint) as way:
                 answer = await endpoints.call(
                     way, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
                 )

@@ -280,7 +280,7 @@ class _ValidatorLookup:
         try:
             if self._endpoints.balanced and endpoint.keys & self._heard_from:
                 # This may reach a different node.
-                async with self._endpoints.anew(endpoint) as way:
+                async with self._endpoints.fresh_connection(endpoint) as way:
                     answer = await self._call(way)
             else:
                 answer = await self._call(endpoint)

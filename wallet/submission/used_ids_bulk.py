@@ -139,5 +139,5 @@ async def _ask(
     body = msgspec.json.encode({"ids": [each.hex() for each in ids]})
     if not endpoints.balanced:
         return await endpoints.call(endpoint, "POST", path, body=body)
-    async with endpoints.anew(endpoint) as way:
+    async with endpoints.fresh_connection(endpoint) as way:
         return await endpoints.call(way, "POST", path, body=body)

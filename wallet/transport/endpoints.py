@@ -235,7 +235,7 @@ class Endpoints:
         return any(isinstance(each.entry, Balancer) for each in self._all)
 
     @contextlib.asynccontextmanager
-    async def anew(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
+    async def fresh_connection(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
         """Yield the endpoint or, for a load balancer, a new connection to it that may reach a
         different node.
         """

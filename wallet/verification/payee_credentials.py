@@ -157,7 +157,7 @@ class _RootKeyQuery:
 
     async def _one(self, endpoint: Endpoint) -> None:
         try:
-            async with self._endpoints.anew(endpoint) as way:
+            async with self._endpoints.fresh_connection(endpoint) as way:
                 answer = await self._endpoints.call(way, "GET", f"/v1/banks/{self._bank.id}/keys")
         except Silent as silent:
             self._endpoints.silent(endpoint, silent)

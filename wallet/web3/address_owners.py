@@ -121,7 +121,7 @@ class AddressVerifier:
     ) -> None:
         """Query one node about an address and record its response in `said`."""
         try:
-            async with self._wallet.endpoints.anew(endpoint) as way:
+            async with self._wallet.endpoints.fresh_connection(endpoint) as way:
                 answer = await self._wallet.endpoints.call(way, "GET", path + opened)
             if read_json(answer, AddressAnswer).fits:
                 said.yes.add(answer.key)

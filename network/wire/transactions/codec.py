@@ -67,7 +67,7 @@ def later_kind(raw: bytes) -> int | None:
 
 
 def begins_with(raw: bytes, *fields: int | bytes) -> bool:
-    """Return whether `raw` is a MessagePack array whose first elements are `field_checks`."""
+    """Return whether `raw` is a MessagePack array whose first elements are `fields`."""
     head = 3 if raw[:1] == b"\xdc" else 1
     return raw.startswith(b"".join(map(TRANSACTION.encode, fields)), head)
 

@@ -185,8 +185,8 @@ class MemberIntake:
     def _on_forward(
         self, sender: NodeId, bodies: tuple[bytes, ...], sign: bool, step: Step
     ) -> None:
-        room = self.batches.pool.room_of(sender) - self._forwarded_by.get(sender, 0)
-        if len(bodies) > room:
+        capacity = self.batches.pool.room_of(sender) - self._forwarded_by.get(sender, 0)
+        if len(bodies) > capacity:
             return step.trace("peer-over-its-bound", sender=sender)
         return self._begin_check(sender, bodies, body_ids(bodies), step, sign)
 

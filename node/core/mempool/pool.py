@@ -331,8 +331,8 @@ class Mempool:
         due = (each for each in self._all.values() if each.body.body_id not in aside)
         oldest = [each for each in islice(due, count) if each.number <= arrived_before]
         up_to = oldest[-1].number if oldest and len(oldest) == count else arrived_before
-        room = count - len(oldest)
-        late = islice(early.values(), room)
+        remaining = count - len(oldest)
+        late = islice(early.values(), remaining)
         oldest.extend([each for each in late if each.number <= arrived_before])
         return [each.body.raw for each in oldest], up_to
 

@@ -83,7 +83,7 @@ def restore(
         if aside.ready:  # an earlier call verified it and was interrupted during the swap
             aside.exchange()
             return _in_place(held, manifest, genesis, depth, progress, check_vote)
-        store = aside.open(anew=True)
+        store = aside.open(from_scratch=True)
         try:
             fill(store, backup, manifest, genesis, progress, (*opens, *keys))
             report = prove(store, manifest, genesis, depth, progress, check_vote)

@@ -181,10 +181,10 @@ class ChainVerifier:
         self._open = [each for each in self._open if each[1].certificate.height != height]
         judged: dict[Certificate, str | None] = {}
         for at, each in due:
-            borne = each.certificate
-            if borne not in judged:
-                judged[borne] = self._fault_of(borne, link, record)
-            if (fault := judged[borne]) is not None:
+            attached = each.certificate
+            if attached not in judged:
+                judged[attached] = self._fault_of(attached, link, record)
+            if (fault := judged[attached]) is not None:
                 self._fault(at, fault)
 
     def _fault_of(self, certificate: Certificate, link: bytes, record: BlockRecord) -> str | None:

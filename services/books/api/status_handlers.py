@@ -77,7 +77,7 @@ class BooksGauges:
             registry=registry,
         )
 
-        self.lapsing = Gauge(
+        self.expiring = Gauge(
             "tallystick_books_waiting_lapsing",
             "Held payments that expire before the next working day.",
             registry=registry,
@@ -199,7 +199,7 @@ async def metrics(request: web.Request) -> web.Response:
         gauges.age_s.set(max(0, parts.now_ms() - as_of.time_ms) / 1000)
         gauges.alarms.set(len(alarms))
         gauges.given_up.set(lost)
-        gauges.lapsing.set(soon)
+        gauges.expiring.set(soon)
         kinds = Counter(alarm.kind for alarm in alarms)
         for each in BooksAlertKind:
             gauges.open_alarms.labels(each.value).set(kinds[each.value])

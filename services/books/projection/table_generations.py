@@ -44,7 +44,7 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
     Raises `OperationalError` if the database belongs to another network or a newer release. Tables
     from an older release stay readable until `renew` rebuilds them.
     """
-    if connection.dialect.name == "postgresql":  # two processes may start at once
+    if connection.dialect.name == "postgresql":  # two processes may start concurrently
         connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
     PERMANENT_METADATA.create_all(connection)
     known = select(GENERATIONS.c.format, GENERATIONS.c.state)

@@ -1,6 +1,6 @@
 """An account's turnover: the payments that settled in a period.
 
-A hold reduces the balance at once, and a denial, cancellation or expiry restores it. `Totals` counts
+A hold reduces the balance immediately, and a denial, cancellation or expiry restores it. `Totals` counts
 both movements, because it explains the balance. Turnover counts neither, and counts a released
 payment in the period of its release.
 """

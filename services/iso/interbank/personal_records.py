@@ -15,8 +15,8 @@ from tallystick.services.personal_data.tables import linked, relink
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Iterator[Record]:
-    keys = [store.key_from(raw) for raw in sorted(linked(connection, KIND, somebody.ids))]
+def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    keys = [store.key_from(raw) for raw in sorted(linked(connection, KIND, subject.ids))]
     rows = sorted(store.found(connection, keys).values(), key=lambda row: row.word.taken_ms)
     for row, message in zip(rows, store.unsealed(vault, rows), strict=True):
         if message is None:
@@ -33,8 +33,8 @@ def _about(connection: Connection, vault: Vault, somebody: DataSubject) -> Itera
         yield Record(row.word.taken_ms, says)
 
 
-def _erase(connection: Connection, somebody: DataSubject) -> int:
-    keys = linked(connection, KIND, somebody.ids)
+def _erase(connection: Connection, subject: DataSubject) -> int:
+    keys = linked(connection, KIND, subject.ids)
     store.delete_rows(connection, keys)
     return len(keys)
 

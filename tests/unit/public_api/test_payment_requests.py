@@ -84,8 +84,8 @@ async def test_the_shop_knows_which_order_was_paid_and_nothing_is_paid_again(
         lines = await till.customer.history(counterparty="bank-b", status="settled")
         assert [line.request for line in lines].count(request.commitment) == 1
 
-        async with network.wallet("bank-c") as somebody:
-            await somebody.pay_request(request)
+        async with network.wallet("bank-c") as subject:
+            await subject.pay_request(request)
         second = await till.next()
         assert request.verdict(second, paid_by=payment.place) == "paid twice"
         assert isinstance(await till.shop.refund(second), Settled)

@@ -62,7 +62,7 @@ async def test_authors_are_shown_but_not_stored_and_go_with_the_user(written, va
     [clerk] = vault.meant("anna.clerk")
     known = await subject_data(books, KINDS, clerk)
     assert len(known.records["authorship"]) == 6
-    await erase(books, KINDS, known.somebody, wait_s=0)
+    await erase(books, KINDS, known.subject, wait_s=0)
     assert await authors() == ["(erased)"] * 6
 
 
@@ -71,4 +71,4 @@ async def test_a_legal_hold_on_the_customer_keeps_the_author(written, vault):
     vault.hold(vault.person(account_mark(account)), "a court", 1)
     known = await subject_data(books, KINDS, *vault.meant("user:anna.clerk"))
     with pytest.raises(OperationalError, match="5 records are shared"):
-        await erase(books, KINDS, known.somebody, wait_s=0)
+        await erase(books, KINDS, known.subject, wait_s=0)

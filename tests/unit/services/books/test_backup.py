@@ -72,8 +72,8 @@ class Site:
     async def erase_erika(self):
         async with self.running() as books:
             known = await subject_data(books, KINDS, *books.keys.meant("Erika Mustermann"))
-            await erase(books, KINDS, known.somebody, wait_s=0)
-            return known.somebody.ids
+            await erase(books, KINDS, known.subject, wait_s=0)
+            return known.subject.ids
 
     def sql(self, *statements: str) -> None:
         with self.vault() as vault:

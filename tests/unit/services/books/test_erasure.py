@@ -88,7 +88,7 @@ async def test_whoever_is_erased_is_found_nowhere_and_others_are_as_they_were(
     [person] = vault.meant("Erika Mustermann")
     known = await subject_data(books, KINDS, person)
     assert known.obstacles(5, LATER) == []
-    keys, gone = await erase(books, KINDS, known.somebody, wait_s=0)
+    keys, gone = await erase(books, KINDS, known.subject, wait_s=0)
     assert (keys, gone["references"], gone["notes"], gone["webhooks"]) == (2, 2, 1, 1)
 
     for typed in ("Erika Mustermann", "DE89 3704 0044 0532 0130 00", erika.account.hex()):
@@ -123,7 +123,7 @@ async def test_an_old_backup_opens_for_others_and_not_for_him(bank, vault, tmp_p
     books, erika, max_ = bank
     back_up(tmp_path)
     [person] = vault.meant("Erika Mustermann")
-    await erase(books, KINDS, (await subject_data(books, KINDS, person)).somebody, wait_s=0)
+    await erase(books, KINDS, (await subject_data(books, KINDS, person)).subject, wait_s=0)
     old = open_database(f"sqlite:///{tmp_path}/old.sqlite")
     named = [(erika.account, b"\1" * 32), (max_.account, b"\3" * 32)]
     assert list((await old.read(payment_references.of, vault, named)).values()) == ["Gebühr Max"]
@@ -171,13 +171,13 @@ async def test_an_erasure_that_was_cut_short_is_finished_by_the_next(bank, vault
         raise OperationalError("the disk is full")
 
     [person] = vault.meant("Erika Mustermann")
-    somebody = (await subject_data(books, KINDS, person)).somebody
+    subject = (await subject_data(books, KINDS, person)).subject
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault, "drop_secrets", fails)
         with pytest.raises(OperationalError):
-            await erase(books, KINDS, somebody, wait_s=0)
+            await erase(books, KINDS, subject, wait_s=0)
     assert vault.meant("Erika Mustermann") == [person]
-    assert (await erase(books, KINDS, somebody, wait_s=0))[0] == 2
+    assert (await erase(books, KINDS, subject, wait_s=0))[0] == 2
     assert len(vault.tokens("x", "reference")) == 1
 
 
@@ -189,19 +189,19 @@ async def test_records_shared_with_a_person_under_a_legal_hold_block_the_erasure
     books, _, _ = bank
     [erika], [max_] = vault.meant("Erika Mustermann"), vault.meant("Max Muster")
     await books.database.keep(link, "iso", [(erika, b"m"), (max_, b"m")] * messages)
-    somebody = (await subject_data(books, KINDS, erika)).somebody
+    subject = (await subject_data(books, KINDS, erika)).subject
     vault.hold(max_, "Amtsgericht, 7 C 1/26", 1)  # after the check, before the erasure
     before = await subject_data(books, KINDS, max_)
 
     with pytest.raises(OperationalError, match=f"{2 + messages} records are shared"):
-        await erase(books, KINDS, somebody, wait_s=0)
+        await erase(books, KINDS, subject, wait_s=0)
     assert await subject_data(books, KINDS, max_) == before
     document = document_of(await subject_data(books, KINDS, erika), 5, LATER)
     assert not document["may_be_erased"]
     assert "Amtsgericht" not in json.dumps(document)
 
     vault.hold(max_, "", 2)
-    await erase(books, KINDS, somebody, wait_s=0)
+    await erase(books, KINDS, subject, wait_s=0)
     assert vault.meant("Erika Mustermann") == []
 
 
@@ -213,4 +213,4 @@ async def test_a_hold_on_an_unrelated_person_does_not_block_but_a_late_own_hold_
     assert known.obstacles(5, LATER) == []
     vault.hold(erika, "her case", 2)
     with pytest.raises(OperationalError, match="her case"):
-        await erase(books, KINDS, known.somebody, wait_s=0)
+        await erase(books, KINDS, known.subject, wait_s=0)

@@ -88,7 +88,7 @@ async def test_each_keeps_their_own_records_after_the_other_is_erased(office, fo
     before = await office.known(ANNA)
     counts = {kind: len(records) for kind, records in before.records.items() if records}
     assert counts == {"references": 1, "notes": 1, "webhooks": 1, "payees": 2}
-    await erase(books, KINDS, (await office.known(MAX)).somebody, wait_s=0)
+    await erase(books, KINDS, (await office.known(MAX)).subject, wait_s=0)
     assert await office.known(ANNA) == before
 
 
@@ -118,9 +118,9 @@ async def test_a_former_account_and_a_former_name_stay_with_the_customer(office)
     await office.enter(ANNA, HERS, office.anna)
     await office.enter("Anna Married", HERS, office.anna)
     await office.enter("Anna Married", OTHER, office.anna)
-    somebody = (await office.known(ANNA)).somebody
-    assert set(somebody.accounts) == {office.anna, office.spare}
-    assert {iban_mark(OTHER), "name:anna married"} <= set(somebody.marks)
+    subject = (await office.known(ANNA)).subject
+    assert set(subject.accounts) == {office.anna, office.spare}
+    assert {iban_mark(OTHER), "name:anna married"} <= set(subject.marks)
 
 
 async def test_a_legal_hold_stays_with_the_person_on_whom_it_was_placed(office):

@@ -40,5 +40,5 @@ async def test_her_payment_and_its_recall_leave_with_her_and_his_payment_stays(t
     await database.close()
 
 
-def _names(connection, vault, somebody):
-    return [each.says["message"] for each in GATEWAY_RECORDS.about(connection, vault, somebody)]
+def _names(connection, vault, subject):
+    return [each.says["message"] for each in GATEWAY_RECORDS.about(connection, vault, subject)]
