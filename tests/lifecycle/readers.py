@@ -283,8 +283,8 @@ PAGE_STATUSES = {
     "Settled": "settled",
     "Rejected": "rejected",
     "Expired": "expired",
-    "Waits for a decision": "held",
-    "Waited at first": "held",
+    "Held for review": "held",
+    "Previously held": "held",
 }
 AMOUNT = re.compile(r"[0-9,]+\.[0-9]{2}")
 
