@@ -212,7 +212,11 @@ def restore(
         warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
         if done.repaired.remaining:
             raise CommandError(
-                "REPAIR_INCOMPLETE", "the backup was restored", *done.repaired.remaining, *warnings
+                "REPAIR_INCOMPLETE",
+                "the backup was restored, but some problems in the restored data could not be "
+                "repaired",
+                *done.repaired.remaining,
+                *warnings,
             )
     lines = [
         f"Restored the backup of {created_at}.",

@@ -102,8 +102,8 @@ def erased_ids(certificates: Sequence[Path]) -> list["PersonId"]:
             raise OperationalError(f"{path}: {error}") from None
         if not erased.key_ids:
             raise OperationalError(
-                f"{path} was written by an earlier release and lists no keys; repeat that erasure"
-                " with `tallystick people erase`"
+                f"erasure certificate {path} was written by an earlier release and lists no "
+                "keys as destroyed; repeat that erasure with `tallystick people erase`"
             )
         ids += [PersonId(bytes.fromhex(each)) for each in erased.key_ids]
     return ids

@@ -68,7 +68,8 @@ def _approved(old: NodeConfig, spare: int) -> None:
         if each.id == spare and bank is not None and each.participant != bank:
             ours = [entry.id for entry in genesis.spares if entry.participant == bank]
             raise OperationalError(
-                f"spare id {spare} is approved for another bank; this bank's spare ids are {ours}"
+                f"cannot prepare the replacement validator: spare id {spare} is approved for "
+                f"another bank; this bank's spare ids are {ours}"
             )
 
 
@@ -79,7 +80,10 @@ def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api
     if not is_unused(folder):
         raise OperationalError(f"{folder} already exists; specify a new or empty directory")
     if old.role != "member" or not 0 <= spare <= bounds.MEMBER_ID_MAX or spare == old.id:
-        raise OperationalError(f"spare id {spare} cannot replace {old.role} {old.id}")
+        raise OperationalError(
+            f"spare id {spare} cannot replace {old.role} {old.id}: only a validator can be "
+            "replaced, and its replacement needs a different, valid node id"
+        )
     if folder.resolve().parent != old.source.resolve().parent.parent:
         raise OperationalError(
             f"{folder} must be in the same parent directory as {old.source.parent}, because the "
@@ -121,8 +125,8 @@ def _changed(text: str, settings: Mapping[str, int | str]) -> str:
     changed = top + table + rest
     if tomllib.loads(changed) != before | wanted:
         raise OperationalError(
-            f"cannot update the old configuration: put each of {', '.join(wanted)} on its own "
-            "line above the first table"
+            "cannot update the old configuration for the replacement node: put each of "
+            f"{', '.join(wanted)} on its own line above the first table in the TOML file"
         )
     return changed
 

@@ -64,8 +64,8 @@ def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
         )
     if scopes & {Scope.GATEWAY, Scope.COMPLIANCE}:
         raise ValueError(
-            "gateway and compliance act for the whole bank and cannot be bound to accounts: "
-            "issue a separate token for them"
+            "the scopes gateway and compliance act for the whole bank and cannot be bound to "
+            "accounts: issue a separate token for these scopes"
         )
     try:
         return sorted(each.hex() for each in accounts_of(named, scopes))

@@ -50,7 +50,10 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
     note = parse_note(client.read(f"/v1/checkpoints/{height}?form=note"))
     head = document.checkpoint.statement.head(genesis)
     if note.head != head:
-        raise OperationalError("the node's signed note does not match its checkpoint document")
+        raise OperationalError(
+            "the node's signed note does not match its checkpoint document, although both should "
+            "describe the same checkpoint; try another node"
+        )
     links, before = _links_in(folder, genesis)
     if before > head.size:
         raise OperationalError(
@@ -84,7 +87,8 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
         raise OperationalError(f"{file} or the cosigned note cannot be read: {error}") from None
     if own.head != theirs.head:
         raise OperationalError(
-            "the cosigned note is for a different checkpoint than the exported one"
+            "the cosigned note is for a different checkpoint than the exported one; have the "
+            "exported checkpoint cosigned instead"
         )
     new = tuple(dict.fromkeys(line for line in theirs.lines if line not in own.lines))
     if len(own.lines) + len(new) > bounds.NOTE_LINES_MAX:
@@ -153,7 +157,7 @@ def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
         ) from None
     root = Log(map(leaf_hash, links)).root()
     if len(links) != size or (size == head.size and root != head.root):
-        raise OperationalError(f"{folder} is damaged (its tiles do not match its checkpoint); export to a new " "directory")  # fmt: skip
+        raise OperationalError(f"{folder} is damaged (its tiles do not match its checkpoint, so its block hashes " "cannot be trusted); export to a new directory")  # fmt: skip
     return links, size
 
 
@@ -170,7 +174,8 @@ def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
         return True
     if known != content:
         raise OperationalError(
-            f"{path} differs from the certified history; existing tiles are never overwritten"
+            f"{path} differs from the certified history, and exported files are never "
+            "overwritten; export to a new directory"
         )
     return False
 

@@ -114,7 +114,8 @@ def check_card(card: Card, where: str) -> None:
     check_node_address(card.host, card.port, where)
     if (card.role == "member") != bool(card.host):
         raise OperationalError(
-            f"{where}: a validator must have an address, and an observer must not"
+            f"{where}: the address does not fit the node's role: a validator must have an "
+            "address, and an observer must not"
         )
     try:
         _ = card.key_hash

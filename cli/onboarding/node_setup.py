@@ -193,7 +193,7 @@ def _check_free(genesis: Genesis, invitation: Invitation, wanted: NewNodeSetting
     if wanted.id < OBSERVER_ID_MIN and wanted.participant not in {
         each.id for each in genesis.participants
     }:
-        raise OperationalError(f"genesis lists no participant {wanted.participant}")
+        raise OperationalError(f"the genesis document lists no participant {wanted.participant}")
     for card in invitation.peers:
         listed = next((each for each in genesis.members if each.id == card.id), None)
         if listed is not None and listed.tls_key_hash.hex() != card.key_hash:

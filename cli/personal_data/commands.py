@@ -271,7 +271,9 @@ async def _erase(
     namesakes = _namesakes(books, known.subject.marks)
     write_output(file, content, replace=False)
     if incomplete is not None:
-        raise CommandError("ERASURE_INCOMPLETE", str(incomplete), f"the certificate is {file}")
+        raise CommandError(
+            "ERASURE_INCOMPLETE", str(incomplete), f"the erasure certificate was written to {file}"
+        )
     document: dict[str, object] = {
         "certificate": str(file),
         "records": gone,

@@ -237,8 +237,9 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
         for folder in folders:
             if kept.is_relative_to(folder) or folder.is_relative_to(kept):
                 raise OperationalError(
-                    f"the service can write to {folder} and could therefore modify {kept}; put "
-                    "`state` and the books database in separate directories"
+                    f"the fraud service can write to {folder} and could therefore modify "
+                    f"{kept}, which must be read-only for it; put `state` and the books "
+                    "database in separate directories"
                 )
     secrets = (settings.keystore, settings.password_file)
     return Service(

@@ -33,7 +33,7 @@ class Order:
 def call_of(assets: Assets, written: object) -> tuple[str, Call] | None:
     """Decode an Ethereum transaction into an asset code and a call, or None if `to` is no asset."""
     if not isinstance(written, Mapping):
-        raise bad_params("The transaction must be an object with to and data.")
+        raise bad_params("The transaction must be an object with `to` and `data`.")
     if quantity_from(written.get("value") or 0, "value"):
         raise reverted(NO_COIN)
     to = written.get("to")

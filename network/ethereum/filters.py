@@ -51,7 +51,7 @@ def parse_filter_query(written: object) -> Question:
         return msgspec.convert(written, Question)
     except msgspec.ValidationError:
         raise bad_params(
-            "The query must consist of a kind (logs or blocks) and a filter."
+            "Invalid filter query. The query must consist of a kind (logs or blocks) and a filter."
         ) from None
 
 

@@ -150,7 +150,7 @@ class Methods:
     def _estimate(self, reads: Reads, params: Params) -> str:
         written = _at(params, 0)
         if not isinstance(written, Mapping):
-            raise bad_params("The transaction must be an object with to and data.")
+            raise bad_params("The transaction must be an object with `to` and `data`.")
         contract_calls.check_order(reads, contract_calls.order_of(self._assets, written))
         return quantity(GAS)
 

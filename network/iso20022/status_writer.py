@@ -156,7 +156,9 @@ def order_status(
     """
     content = about.content
     if not isinstance(content, values.Initiation):
-        raise TypeError(f"{about.name} contains no customer orders")
+        raise TypeError(
+            f"cannot write a pain.002 status report: {about.name} contains no customer orders"
+        )
     orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
     batch_id, ordered = _nth(orders, order if len(orders) > 1 else 1)
     transaction = branch(
@@ -244,7 +246,9 @@ def recall_resolution(
     """
     recall = about.content
     if not isinstance(recall, values.Recall):
-        raise TypeError(f"{about.name} is not a recall")
+        raise TypeError(
+            f"cannot write a camt.029 response: {about.name} is not a recall (camt.056)"
+        )
     recalled = _nth(recall.payments, payment)
     original = recalled.original
     group = branch(

@@ -165,7 +165,10 @@ def check_note(note: Note, genesis: Genesis, members: MemberSet) -> list[NodeId]
     """
     origin = origin_of(genesis)
     if note.head.origin != origin:
-        raise Refused(RejectReason.BAD_CERTIFICATE, "the note belongs to a different log")
+        raise Refused(
+            RejectReason.BAD_CERTIFICATE,
+            "the signed checkpoint note belongs to a different log than this network's",
+        )
     named = {NoteKey(origin, key): member for member, key in members.vote_keys.items()}
     signed = sorted(named[key] for key in verify_lines(note, named))
     if len(signed) < members.quorum:

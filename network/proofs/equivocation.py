@@ -125,7 +125,7 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
         raise Refused(RejectReason.WRONG_CHAIN, "the evidence belongs to a different network")
     first, second = evidence.first, evidence.second
     if not first.statement < second.statement:
-        raise Refused(RejectReason.BAD_PROOF, "the statements are identical or in the wrong order")  # fmt: skip
+        raise Refused(RejectReason.BAD_PROOF, "invalid equivocation evidence: the two signed statements are identical or in the " "wrong order")  # fmt: skip
     for said in (first, second):
         _check_form(evidence, said)
         if not verify(key, signed_bytes(evidence, said), said.signature):

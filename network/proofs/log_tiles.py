@@ -173,13 +173,17 @@ class TileLog(MerkleProver):
 def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
     """Return the block hash at `height`, verified against `head`, or raise `Refused(BAD_PROOF)`."""
     if not 0 <= height < head.size:
-        raise Refused(RejectReason.BAD_PROOF, f"the log ends at height {head.size - 1}")
+        raise Refused(
+            RejectReason.BAD_PROOF,
+            "the requested block is not covered by the checkpoint: the log ends at height "
+            f"{head.size - 1}",
+        )
     log = TileLog(fetch, head.size)
     link, path = log.link(height), log.path(height, head.size)
     if not verify_inclusion(leaf_hash(link), height, head.size, path, head.root):
         raise Refused(
             RejectReason.BAD_PROOF,
-            f"the tiles for height {height} do not match the checkpoint's root",
+            f"the Merkle tree files (tiles) for height {height} do not match the checkpoint's root",
         )
     return link
 

@@ -108,7 +108,10 @@ class Layer:
         """
         below = self.parent
         if below is None or below.parent is not None or below.nodes is None or self.nodes is None:
-            raise ValueError("the layer does not sit directly on a committed map")
+            raise ValueError(
+                "cannot commit this layer of state changes: it does not sit directly on top of "
+                "the committed state map"
+            )
         committed, changed = below.nodes, self.nodes
         committed.update(changed)
         if not all(changed.values()):
@@ -142,7 +145,10 @@ class Layer:
         at: Layer | None = self
         while at is not None:
             if at.nodes is None:
-                raise ValueError("the layer is based on a map that was never committed")
+                raise ValueError(
+                    "cannot read this layer of state changes: it is based on a version of the "
+                    "state map that was never committed"
+                )
             chain.append(at.nodes)
             at = at.parent
         if len(chain) == 1:

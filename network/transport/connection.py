@@ -212,7 +212,9 @@ async def exchange_hellos(socket: Socket, mine: Hello, authenticated: NodeId) ->
         async with asyncio.timeout(HELLO_SECONDS_MAX):
             message = await socket.receive()
     except TimeoutError:
-        raise HelloRefused(f"no hello received within {HELLO_SECONDS_MAX:g} s") from None
+        raise HelloRefused(
+            f"peer handshake timed out: no hello received within {HELLO_SECONDS_MAX:g} s"
+        ) from None
     if message.type is not WSMsgType.BINARY:
         raise HelloRefused(_closing(message.type, socket))
     why = _check_hello_message(message.data, mine, authenticated)

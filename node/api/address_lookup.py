@@ -49,7 +49,9 @@ async def _opened_with(request: web.Request, account: AccountId, wanted: bytes) 
     place = _PLACE.fullmatch(text)
     if place is None:
         raise Refused(
-            RejectReason.BAD_REQUEST, "opened must be a ledger position such as 48210-17."
+            RejectReason.BAD_REQUEST,
+            "The parameter `opened` must be a ledger position (block height and index), such "
+            "as 48210-17.",
         )
     reader = request.app[PARTS].node.reader
     found = await request.app[TURNS].receipt(reader, int(place[1]), int(place[2]))

@@ -29,7 +29,8 @@ async def blocks(request: web.Request) -> web.Response:
     wait_ms = height_of("wait_ms", request.query.get("wait_ms", "0"))
     if first == 0:
         raise Refused(
-            RejectReason.BAD_REQUEST, "from must be at least 1, the height of the first block."
+            RejectReason.BAD_REQUEST,
+            "The parameter `from` must be at least 1, the height of the first block.",
         )
     await _wait_for(request.app, first, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
     async with request.app[TURNS].turn():

@@ -50,17 +50,21 @@ def _answer(request: web.Request, height: int | None) -> web.Response:
             text = note.text()
             return web.Response(text=text, content_type=NOTE_TYPE, charset="utf-8")
         case _:
-            raise Refused(RejectReason.BAD_REQUEST, "form must be document or note.")
+            raise Refused(
+                RejectReason.BAD_REQUEST, "The parameter `form` must be `document` or `note`."
+            )
 
 
 async def consistency(request: web.Request) -> web.Response:
     """Respond with the RFC 6962 consistency proof between two certified heights."""
     wanted = [request.query.get(name) for name in ("from", "to")]
     if wanted[0] is None or wanted[1] is None:
-        raise Refused(RejectReason.BAD_REQUEST, "Both from and to are required.")
+        raise Refused(RejectReason.BAD_REQUEST, "The parameters `from` and `to` are both required.")
     first, second = height_of("from", wanted[0]), height_of("to", wanted[1])
     if first > second:
-        raise Refused(RejectReason.BAD_REQUEST, "from must not be greater than to.")
+        raise Refused(
+            RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."
+        )
     root1, root2, proof = request.app[PARTS].node.reader.consistency(first, second)
     model = schemas.ConsistencyResponse(
         sizes=[first + 1, second + 1],
@@ -76,7 +80,7 @@ async def links(request: web.Request) -> web.Response:
     """
     wanted = request.query.get("from")
     if wanted is None:
-        raise Refused(RejectReason.BAD_REQUEST, "from is required.")
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `from` is required.")
     first = height_of("from", wanted)
     async with request.app[TURNS].turn():
         found = request.app[PARTS].node.reader.links(first, bounds.LINKS_PER_ANSWER_MAX)

@@ -79,7 +79,9 @@ def confirmable(handler: Handler) -> Handler:
                     )
                 await leading.read_at_quorum()
             case _:
-                raise Refused(RejectReason.BAD_REQUEST, "read must be local or quorum.")
+                raise Refused(
+                    RejectReason.BAD_REQUEST, "The parameter `read` must be `local` or `quorum`."
+                )
         return await handler(request)
 
     return confirmed
@@ -109,8 +111,9 @@ async def receipt(request: web.Request) -> web.Response:
     if digest is not None and place.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
-            "The id was used by a transaction with another digest. To get the receipt of a "
-            "rejected duplicate, pass its body_id.",
+            "The id was used by a transaction with another digest. If your transaction was "
+            "rejected as a duplicate, pass its body_id (the hash of its signed bytes) to get "
+            "its receipt.",
             taken_by=place.digest,
         )
     if (found.outcome.account, found.outcome.id) != (account, id_) or (
@@ -399,8 +402,9 @@ def _may_see_receipt(
     if isinstance(transaction, Attest) and not (is_sender or _may_see_attestations(principal)):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "An attestation may concern another bank's payment. Reading it requires read:all, or"
-            " a token that is bound to the service's account.",
+            "This transaction is an attestation, which may concern another bank's payment. "
+            "Reading it requires read:all, or a token that is bound to the attesting "
+            "service's account.",
         )
 
 

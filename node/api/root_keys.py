@@ -24,7 +24,7 @@ async def root_keys(request: web.Request) -> web.Response:
     if bank is None:
         raise Refused(
             RejectReason.BAD_REQUEST,
-            "bank must be the number of a participant in the genesis document.",
+            "The parameter `bank` must be the number of a participant in the genesis document.",
         )
     record = parts.node.reader.account(account_id(parts.network.chain, bank, 0))
     if record is None or lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):

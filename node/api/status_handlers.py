@@ -110,7 +110,7 @@ async def hand_over(request: web.Request) -> web.Response:
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     text = request.query.get("to")
     if text is not None and not (text.isascii() and text.isdecimal() and len(text) <= 5):
-        raise Refused(RejectReason.BAD_REQUEST, "to must be a validator id.")
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `to` must be a validator id.")
     to = None if text is None else NodeId(int(text))
     if to is not None and (to not in parts.network.members or to == parts.node.status().node):
         raise Refused(RejectReason.BAD_REQUEST, f"{to} is not the id of another validator.")
@@ -144,7 +144,7 @@ async def ready(request: web.Request) -> web.Response:
     if not (text.isascii() and text.isdecimal() and len(text) <= 5):
         raise Refused(
             RejectReason.BAD_REQUEST,
-            "level must be the number of the network's next protocol level.",
+            "The parameter `level` must be the number of the network's next protocol level.",
         )
     number = int(text)
     if number not in LEVELS:

@@ -155,7 +155,7 @@ def _wants_batches_once(request: web.Request) -> bool:
             return False
         case "once":
             return True
-    raise Refused(RejectReason.BAD_REQUEST, "batches must be each or once.")
+    raise Refused(RejectReason.BAD_REQUEST, "The parameter `batches` must be `each` or `once`.")
 
 
 def _batch(answer: Answer) -> schemas.Batch:

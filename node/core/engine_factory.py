@@ -48,7 +48,9 @@ def engine_of(
     try:
         return _engine_of(name, setup, crypto, restored, now_ms)
     except Refused as refused:
-        raise damaged_voting_record(f"consensus record: {refused}") from None
+        raise damaged_voting_record(
+            f"cannot decode the stored consensus record: {refused}"
+        ) from None
 
 
 def _engine_of(

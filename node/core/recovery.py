@@ -65,8 +65,9 @@ def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> 
     record, in_database = store.get(schema.ENGINE), store.get(schema.GUARD)
     if fault := guard_fault(ledger.members.epoch, guard.read(), in_database, record):
         raise OperationalError(
-            f"{fault}. The node must not vote under this id with this database. Restore the "
-            "node's own latest database, or rejoin under the bank's spare id"
+            f"{fault}. The node must not vote under this id with this database, because it "
+            "could contradict its earlier votes. Restore the node's own latest database, or "
+            "rejoin under the bank's spare id (`tallystick node prepare-spare`)"
         )
     blocks: list[engine_api.Block] = []
     for key, value in store.scan(schema.PENDING):
@@ -74,7 +75,8 @@ def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> 
             data = BLOCK_DATA.decode(value)
         except Refused as refused:
             raise damaged_voting_record(
-                f"block {key[1:].hex()}, stored before a vote: {refused}"
+                f"cannot decode pending block {key[1:].hex()}, which this node saved in order "
+                f"to vote on it: {refused}"
             ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
             judging.hold(Link(key[1:]), data, needed=True)
@@ -161,4 +163,6 @@ def _sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence if record is not None else 0
     except Refused as refused:
-        raise damaged_voting_record(f"double-sign guard record: {refused}") from None
+        raise damaged_voting_record(
+            f"cannot decode the double-sign guard record: {refused}"
+        ) from None

@@ -213,7 +213,8 @@ class DiskWriter:
         if records:
             if self._guard is None:
                 raise OperationalError(
-                    "a batch contains a double-sign guard record, but this node has no guard file"
+                    "cannot save a double-sign guard record (the record of this node's "
+                    "votes), because this node has no guard file"
                 )
             self._guard.write(records[-1])
             if self._guard_due_s is None:

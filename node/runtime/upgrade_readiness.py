@@ -57,7 +57,8 @@ class ReadinessSigner:
         if level != present + 1:
             raise Refused(
                 RejectReason.WRONG_LEVEL,
-                f"the network is at protocol level {present}, so the next level is {present + 1}",
+                f"the network is at protocol level {present}, so the next level is "
+                f"{present + 1}; a validator can declare readiness only for that level",
             )
         if level not in LEVELS:
             raise Refused(
@@ -86,13 +87,16 @@ class ReadinessSigner:
                 minutes = 1 + (earlier.until_ms - self._ledger.time_ms) // 60_000
                 raise Refused(
                     RejectReason.NOT_READY,
-                    "another release on this node signed readiness for a different definition "
-                    f"of protocol level {word.level}. Try again in {minutes} minutes",
+                    "another release on this node has already declared this validator ready "
+                    f"for a different definition of protocol level {word.level}. Try again in "
+                    f"{minutes} minutes, when that declaration has expired",
                 )
             write_output(self._path, msgspec.json.encode(word))
         except OSError as error:
             raise Refused(
-                RejectReason.NOT_READY, f"cannot save the readiness statement: {error}"
+                RejectReason.NOT_READY,
+                "cannot save this validator's statement that it is ready for the protocol "
+                f"upgrade: {error}",
             ) from error
 
     def _read(self) -> ReadinessStatement | None:

@@ -112,7 +112,10 @@ class SealedStore:
             return None
         name, opened = self._opener.opened(hidden, row)
         if name != key:
-            raise damaged(hidden, "it contains a different row key")
+            raise damaged(
+                hidden,
+                "the decrypted row contains a different row key than the one it is stored under",
+            )
         return opened
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
@@ -304,7 +307,11 @@ class SealedStore:
         for hidden, row in rows:
             name, value = opened(hidden, row)
             if name != hidden and hashed(name) != hidden:
-                raise damaged(hidden, "it contains a different row key")
+                raise damaged(
+                    hidden,
+                    "the decrypted row contains a different row key than the one it is stored "
+                    "under",
+                )
             if name.startswith(prefix):
                 yield name, value
 

@@ -68,7 +68,10 @@ class KeyRotationService:
     def _rekey(self) -> KeyEncryption:
         keys = self._keys()
         if not keys:
-            raise OperationalError("[storage] no longer specifies a key")
+            raise OperationalError(
+                "cannot rotate the encryption key: [storage] no longer specifies a key in the "
+                "node's configuration"
+            )
         key = keys[-1]
         self._store.rekey(key)
         return key

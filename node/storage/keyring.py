@@ -253,7 +253,10 @@ def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, K
             f"wrong key: the data in {folder} is encrypted with the key with the id "
             f"{' or '.join(wanted)}, but {have}"
         )
-    raise KeyringDamaged(folder, "the key id matches but decryption failed")
+    raise KeyringDamaged(
+        folder,
+        "the key id matches the configured encryption key, but decrypting the keyring failed",
+    )
 
 
 def _files(folder: Path) -> list[_File]:

@@ -67,7 +67,8 @@ class TokenKey:
                 wrapped: bytes = self._call_with_reconnect(lambda: self._wrapped(key))
             except pkcs11.PKCS11Error as error:
                 raise OperationalError(
-                    f"the token cannot wrap with {self.source}: {_describe_error(error)}"
+                    f"the PKCS#11 token cannot wrap (encrypt) a key with {self.source}: "
+                    f"{_describe_error(error)}"
                 ) from error
         return wrapped
 
@@ -87,7 +88,8 @@ class TokenKey:
                 return None
             except pkcs11.PKCS11Error as error:
                 raise OperationalError(
-                    f"the token cannot unwrap with {self.source}: {_describe_error(error)}"
+                    f"the PKCS#11 token cannot unwrap (decrypt) a key with {self.source}: "
+                    f"{_describe_error(error)}"
                 ) from error
         return value if len(value) == KEY_BYTES else None
 
@@ -227,7 +229,7 @@ def _pin(source: str, folder: Path) -> str:
     try:
         return (folder / (rest if kind == "file" else source)).read_text().strip()
     except OSError as error:
-        raise OperationalError(f"cannot read the token's PIN: {error}") from None
+        raise OperationalError(f"cannot read the PKCS#11 token's PIN: {error}") from None
 
 
 def _describe_error(error: Exception) -> str:

@@ -125,7 +125,9 @@ class RowEncryptor:
             rows <= self._rows_left, "batch has more rows than one data key may encrypt", rows=rows
         )
         if self._key is None:
-            raise OperationalError("there is no data key")
+            raise OperationalError(
+                "cannot encrypt database rows: there is no data key to encrypt them with"
+            )
         hidden, salt = self._names.opaque_all(pairs), os.urandom(SALT_BYTES)
         batch = sealed_rows(
             hidden, pairs, pairs.values(), self._key, self.number, self._counter, salt
@@ -164,14 +166,16 @@ class RowDecryptor:
         modified, truncated or moved, or its data key is not in the keyring.
         """
         if len(row) <= HEAD_BYTES + TAG_BYTES:
-            raise damaged(hidden, f"it is truncated to {len(row)} bytes")
+            raise damaged(hidden, f"the encrypted row is truncated to {len(row)} bytes")
         decrypt = self._decrypts.get(row[:4])
         if decrypt is None:
-            raise damaged(hidden, f"its data key {key_number(row)} is not in the keyring")
+            raise damaged(hidden, f"the row's data key {key_number(row)} is not in the keyring")
         try:
             plain = decrypt(row[4:HEAD_BYTES], row[HEAD_BYTES:], hidden)
         except InvalidTag:
-            raise damaged(hidden, "it was modified or belongs to a different row key") from None
+            raise damaged(
+                hidden, "the encrypted row was modified or belongs to a different row key"
+            ) from None
         end = 1 + plain[0]
         return plain[1:end], plain[end:]
 

@@ -67,7 +67,9 @@ def load_jwks(document: bytes) -> dict[str, IssuerKey]:
             passed_over.append(f"{where} {why}")
             continue
         if kid in found:
-            raise ValueError(f"{where}: the kid {kid!r} appears twice")
+            raise ValueError(
+                f"{where}: the kid {kid!r} appears twice; each key needs a unique key id"
+            )
         found[kid] = key
     if not found:
         raise ValueError(f"the key set has no key that can verify tokens: {'; '.join(passed_over)}")
@@ -104,7 +106,7 @@ def _issuer_key(entry: object, where: str) -> tuple[str, IssuerKey]:
     algorithms = _algorithms(entry)
     kid = entry.get("kid")
     if not isinstance(kid, str) or not kid:
-        raise ValueError(f"{where}: has no kid")
+        raise ValueError(f"{where}: has no kid (key id)")
     try:
         bare = {"kty": kind, **{name: entry[name] for name in _PARAMETERS[str(kind)]}}
         return kid, IssuerKey(algorithms, _public_key(bare))

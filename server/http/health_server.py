@@ -58,7 +58,9 @@ class HealthServer(ABC):
             await web.TCPSite(self._runner, address.host, address.port).start()
         except OSError as error:
             await self.stop()
-            raise OperationalError(f"listen: {self._listen}: {error.strerror}") from None
+            raise OperationalError(
+                f"cannot listen on {self._listen} (the `listen` setting): {error.strerror}"
+            ) from None
 
     async def stop(self) -> None:
         """Stop listening. Does nothing if the server is not running."""

@@ -121,13 +121,13 @@ class WindowStore(Storage, MovingWindowSupport):
         self._windows.pop(key, None)
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        raise NotImplementedError("this store supports only moving windows")
+        raise NotImplementedError("this rate limit store supports only the moving-window strategy")
 
     def get(self, key: str) -> int:
-        raise NotImplementedError("this store supports only moving windows")
+        raise NotImplementedError("this rate limit store supports only the moving-window strategy")
 
     def get_expiry(self, key: str) -> float:
-        raise NotImplementedError("this store supports only moving windows")
+        raise NotImplementedError("this rate limit store supports only the moving-window strategy")
 
 
 class ConcurrencyLimit:

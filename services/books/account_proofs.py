@@ -51,7 +51,8 @@ def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:
     if len(wanting) >= PROOF_ACCOUNTS_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
-            f"Proofs are already collected for the maximum of {PROOF_ACCOUNTS_MAX} accounts.",
+            "Cannot enable proofs for this account: proofs are already collected for the "
+            f"maximum of {PROOF_ACCOUNTS_MAX} accounts.",
         )
     connection.execute(insert(ACCOUNT_PROOFS).values(account=account, height=0, time_ms=now_ms))
 

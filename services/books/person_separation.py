@@ -52,14 +52,18 @@ async def separate(
     subject, entries = await _read(books, person)
     staying = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(leaving)
     if not staying:
-        raise OperationalError("the person has no other identifier; there is nothing to separate")
+        raise OperationalError(
+            "the person has no other identifier (such as an IBAN or account) than those given; "
+            "there is nothing to separate"
+        )
     parts = [Part(staying), Part(set(leaving))]
     for entry in (each for each in entries if each.ended_ms is None):
         sides = [part for part in parts if marks_in(entry, part.marks)]
         if len(sides) > 1:
             raise OperationalError(
-                f"the directory entry for {entry.payee.name} still links these identifiers; "
-                "replace or remove it first (`tallystick payees`)"
+                f"the payee directory entry for {entry.payee.name} still links these "
+                "identifiers to the same person; replace or remove it first (`tallystick "
+                "payees`)"
             )
         for part in sides:
             part.names.add(name_mark(entry.payee.name))

@@ -145,7 +145,9 @@ def _records(
         if not within:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                f"No account proof was stored within 24 hours after block {chosen[-1].height}.",
+                "The statement cannot be proven: it needs a proof of the account's balance at "
+                "least every 24 hours, but none was stored within 24 hours after block "
+                f"{chosen[-1].height}.",
             )
         chosen.append(within[-1])
     heights = [each.height for each in chosen]

@@ -58,7 +58,10 @@ class DatasetSize(Struct, frozen=True):
 def synthetic_examples(size: DatasetSize, seed: int) -> list[Example]:
     """Generate training examples from synthetic towns, in chronological order."""
     if seed + size.towns > EVALUATION_SEED:
-        raise ValueError("these seeds are reserved for evaluation; choose a lower seed")
+        raise ValueError(
+            "these random seeds are reserved for evaluation data and cannot be used for training; "
+            "choose a lower seed"
+        )
     found = [
         example
         for town in range(size.towns)

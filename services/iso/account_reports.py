@@ -269,10 +269,14 @@ def _check_day(look: ReadSnapshot, name: str, day: date, begin_ms: int, end_ms: 
     if name == CLOSED_DAY and now_ms < end_ms:
         raise Refused(
             RejectReason.NOT_READY,
-            f"{day} has not ended yet in the books service. Request a {WITHIN_DAY} until it has.",
+            f"No end-of-day statement is available: {day} has not ended yet in the books "
+            f"service. Request a {WITHIN_DAY} (intraday report) instead.",
         )
     if now_ms < begin_ms:
-        raise Refused(RejectReason.NOT_READY, f"{day} has not started yet in the books service.")
+        raise Refused(
+            RejectReason.NOT_READY,
+            f"No report is available: {day} has not started yet in the books service.",
+        )
 
 
 def is_reportable_asset(asset: Asset) -> bool:

@@ -50,7 +50,8 @@ class Monitor:
             is_ours = True
         if not is_ours:
             raise OperationalError(
-                "another gateway has taken over the store; run only one gateway per store"
+                "another gateway has taken over the store (this gateway's database); run only "
+                "one gateway per store"
             )
         error = await credential_error(self.wallet)
         if error is None or error == self.working.credential_error:

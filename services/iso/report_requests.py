@@ -103,7 +103,9 @@ def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport
     last = min(wish.last_day or (newest if wish.first_day else first), newest)
     if first > newest:
         what = "has not ended" if name == CLOSED_DAY else "has not started"
-        raise _Declined("DT01", f"{first} {what} yet in the books service.", "RptgPrd")
+        raise _Declined(
+            "DT01", f"No report is available: {first} {what} yet in the books service.", "RptgPrd"
+        )
     if last < first:
         raise _Declined("DT01", f"The period ends before its start date, {first}.", "RptgPrd")
     if (last - first).days >= DAYS_MAX:

@@ -238,9 +238,13 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
     validity_ms = wallet.terms.max_validity_ms
     valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
     if valid_for_ms > validity_ms:
-        raise OperationalError(f"valid_for_s: this network allows at most {validity_ms // 1_000}")
+        raise OperationalError(
+            f"valid_for_s: this network allows at most {validity_ms // 1000} seconds"
+        )
     if config.hold_for_s * 1_000 > longest_ms:
-        raise OperationalError(f"hold_for_s: this network allows at most {longest_ms // 1_000}")
+        raise OperationalError(
+            f"hold_for_s: this network allows at most {longest_ms // 1000} seconds"
+        )
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
     before = DuplicateCheck(wallet, books)
     refusals = Refusals(wallet, before, valid_for_ms)

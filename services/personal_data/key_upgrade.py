@@ -89,8 +89,9 @@ def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
         return unsaved[0] if unsaved else _add_store(connection, urandom(person_keys.ID_BYTES))
     if MarkCipher(secret).fingerprint not in {each.fingerprint for each in stores}:
         raise OperationalError(
-            f"the key database at {where} belongs to another store; restore this store's own "
-            "key database, because no other can decrypt its records"
+            f"the key database at {where} belongs to another store (books database); restore "
+            "the key database that was created with this one, because only those keys can "
+            "decrypt its records"
         )
     return secret
 

@@ -134,8 +134,8 @@ class Vault:
             secret = self._read_secret() or self.keys.read(lambda keys: keys.scalar(unsaved))
             if secret is None:
                 raise OperationalError(
-                    f"the key database at {self.keys.where} cannot be used without its store;"
-                    " restore the store with `tallystick books restore`"
+                    f"the key database at {self.keys.where} cannot be used without its store "
+                    "(the books database); restore the store with `tallystick books restore`"
                 )
             return MarkCipher(self.begin(secret))
         return self._mark_cipher
@@ -307,7 +307,10 @@ class Vault:
         sealed = []
         for cipher, (_, data, purpose) in zip(ciphers, each, strict=True):
             if cipher is None:
-                raise Erased("a data subject of this record has just been erased")
+                raise Erased(
+                    "cannot encrypt the record: the personal data of someone named in it has just "
+                    "been erased"
+                )
             nonce = urandom(_NONCE_BYTES)
             sealed.append(_SEALED + nonce + cipher.encrypt(nonce, data, purpose.encode()))
         return sealed

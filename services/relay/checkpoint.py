@@ -122,7 +122,8 @@ def decode_position(value: bytes | None) -> Position:
         return msgspec.json.decode(value or b"", type=Position)
     except msgspec.DecodeError as error:
         raise RelayMisconfigured(
-            f"the position topic contains a record that no relay wrote ({error})"
+            "the Kafka topic that stores the relay's position contains a record that no relay "
+            f"wrote ({error})"
         ) from None
 
 

@@ -89,8 +89,8 @@ class HoldsMixin(GovernanceMixin):
                 why = error.message
                 if isinstance(error, NotFound) and await self._used_again(reference):
                     raise OutcomeUnknown(
-                        "The payment's id has been reused since it ended, so nodes report "
-                        "only the newer payment",
+                        "This payment has ended and its id has been reused by a newer "
+                        "payment, so nodes report only the newer payment",
                         reference,
                         hint="The books service shows both payments: run `tallystick history`, or "
                         "search its web pages for the id.",

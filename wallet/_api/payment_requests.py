@@ -108,13 +108,17 @@ class PaymentRequestsMixin(GovernanceMixin):
                 Badge.read(badge) if isinstance(badge, str) else badge or self._own_badge(until_s)
             )
             if worn.account != self.account:
-                raise Refused(RejectReason.BAD_FIELD, "the badge belongs to another account")
+                raise Refused(
+                    RejectReason.BAD_FIELD,
+                    "the payee credential (badge) belongs to another account",
+                )
             if worn.until_s < until_s:
                 if until is not None:
                     ends = datetime.fromtimestamp(worn.until_s, UTC)
                     raise Refused(
                         RejectReason.BAD_FIELD,
-                        f"the badge expires before the request would, at {ends}",
+                        "the payee credential (badge) expires before the request would, at "
+                        f"{ends}; choose an earlier expiry for the request",
                     )
                 until_s = worn.until_s
             made = PaymentRequest(
@@ -387,8 +391,8 @@ class PaymentRequestsMixin(GovernanceMixin):
         bank = self._bank()
         if bank is None or self.account != self.terms.root_account(bank.id) or bank.threshold > 1:
             raise BadFile(
-                "this account needs a badge from its bank, so that payers can see who is "
-                "requesting payment",
+                "this account needs a badge (a payee credential) from its bank, so that "
+                "payers can see who is requesting payment",
                 hint="Your bank creates one with `tallystick account badge ACCOUNT NAME`. Pass its "
                 "text as `badge`.",
             )
@@ -398,8 +402,8 @@ class PaymentRequestsMixin(GovernanceMixin):
         bank = self._bank()
         if bank is None or self.signer is None:
             raise BadFile(
-                "only a bank can sign badges, and this key is not a bank's root key in the "
-                "genesis document",
+                "only a bank can sign badges (payee credentials), and this key is not a "
+                "bank's root key in the genesis document",
                 hint="If the bank has replaced its keys, also specify its root account (--account).",
             )
         digest = badge_digest(self.digester, account, bank.id, name, until_s)

@@ -69,7 +69,8 @@ def verify(
                 if keys:
                     raise Refused(
                         RejectReason.BAD_CERTIFICATE,
-                        "a document has no cosignatures; verify the note",
+                        "a JSON checkpoint document has no cosignatures; to check witnesses, "
+                        "verify the note (the checkpoint's signed text form) instead",
                     )
                 document = checkpoints.document_from_bytes(content)
                 verdict = checkpoints.verify_checkpoint(document, trusted)

@@ -215,7 +215,7 @@ def verify(
                 is_statement(content) or is_message_proof(content) or is_absence(content)
             ):
                 raise typer.BadParameter(
-                    f"--request requires a receipt, and {file} is another proof"
+                    f"--request requires a receipt, but {file} contains a different kind of proof"
                 )
             if is_statement(content):
                 raise typer.Exit(verify_saved_statement(content, document, json))

@@ -137,7 +137,8 @@ def appoint(
         raise Refused(
             RejectReason.BAD_FIELD,
             "dual approval requires at least one reviewer besides the bank's root account; "
-            "otherwise larger payments would expire",
+            "otherwise payments above the threshold could not get a second approval and would "
+            "expire",
         )
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     wanted = tuple(sorted(set(deciders)))

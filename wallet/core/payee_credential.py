@@ -165,5 +165,8 @@ def joined(one: Badge, other: Badge) -> Badge:
     fields differ.
     """
     if structs.replace(one, signatures=other.signatures) != other:
-        raise Refused(RejectReason.BAD_FIELD, "the two payee credentials have different contents")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "cannot merge the signatures: the two payee credentials have different contents",
+        )
     return structs.replace(one, signatures=tuple(sorted({*one.signatures, *other.signatures})))

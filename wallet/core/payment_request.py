@@ -329,5 +329,9 @@ def amount_to_pay(
         )
     if wish is not None and request.amount_minor not in (0, wish):
         asked = money.format_amount(request.amount_minor, exponent)
-        raise Refused(RejectReason.BAD_FIELD, f"the request asks for {asked} {request.asset}")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            f"the request asks for {asked} {request.asset}; pay exactly that amount, or omit the "
+            "amount",
+        )
     return wish or request.amount_minor

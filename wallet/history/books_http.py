@@ -169,7 +169,10 @@ class BooksQueries:
                 if entry.status not in STATUSES:
                     continue
                 if not entry.received or entry.request != commitment:
-                    raise Untrusted("the books service listed a payment of another request")
+                    raise Untrusted(
+                        "the books service listed a payment that belongs to another request than "
+                        "the one queried"
+                    )
                 entries.append(entry)
             if page.next is None or not lines:
                 return RequestPayments(tuple(entries), page.processing, page.as_of)
@@ -219,7 +222,10 @@ class BooksQueries:
             if receipt is None or (receipt.outcome.height, receipt.outcome.index) != place_from(
                 line.place
             ):
-                raise NotFound(f"{endpoint.name} has another outcome under this id")
+                raise NotFound(
+                    f"{endpoint.name} returned the receipt of a different transaction with the "
+                    "same id"
+                )
             return document
 
         if self._nodes is not None:

@@ -56,7 +56,7 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         return entry_of(line)
     if line.receipt is None:
         raise Denied(
-            "The books service returned no receipt for this token.",
+            "The books service returned no receipt, because this access token may not read it.",
             RejectReason.FORBIDDEN,
             hint="Tokens that are bound to accounts get receipts only from protocol level 2. "
             "Ask the governor to run `tallystick network level raise --latest`, "

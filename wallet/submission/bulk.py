@@ -231,7 +231,10 @@ class BulkSubmission:
                 f"{len(chunk.positions)} transactions"
             )
         if len(answer.bundles) > len(chunk.positions):
-            raise Untrusted(f"{endpoint.name} returned more receipt bundles than results")
+            raise Untrusted(
+                f"{endpoint.name} returned more receipt bundles (receipts grouped by block) than "
+                "there are transactions in the request"
+            )
         bundles = [self._checker.bundle(endpoint.name, raw) for raw in answer.bundles]
         places = {
             (bundle.block.header.height, item.outcome.index): (bundle, item)

@@ -169,7 +169,10 @@ def read_json(answer: HttpAnswer, type_: type[T]) -> T:
     if answer.status != 200:
         raise problem_of(answer)
     if _opens_too_much(answer):
-        raise Untrusted(f"{answer.node} returned JSON with more than {OPENINGS_MAX} brackets")
+        raise Untrusted(
+            f"{answer.node} returned JSON that is too complex to parse safely: it has more than "
+            f"{OPENINGS_MAX} brackets"
+        )
     try:
         return msgspec.json.decode(answer.body, type=type_)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -77,7 +77,9 @@ class Badges:
             async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
                 await lock.acquire()
         except TimeoutError:
-            raise _unreachable(bank, "an earlier query is still waiting for them") from None
+            raise _unreachable(
+                bank, "an earlier query for the bank's keys is still waiting for the validators"
+            ) from None
         try:
             if self._is_known(badge):
                 return

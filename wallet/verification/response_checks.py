@@ -124,8 +124,8 @@ class Checker:
         error = from_problem(code, detail) if refuses else None
         if not isinstance(error, NotAccepted | Denied):
             raise Untrusted(
-                f"{node} refused the transaction with {code!r}, which is not a valid reason before "
-                "ordering"
+                f"{node} refused the transaction with {code!r}, which is not a valid reason "
+                "for refusing a transaction before it is included in a block"
             )
         return error
 
@@ -151,13 +151,16 @@ class Checker:
         if (outcome.account, outcome.id) != (account, id_):
             raise Untrusted(f"{node} returned the receipt of another transaction")
         if digest is not None and outcome.digest != digest:
-            raise Untrusted(f"{node} returned the receipt of another digest")
+            raise Untrusted(
+                f"{node} returned the receipt of a transaction with the same id but another digest"
+            )
         reason = reason_of(outcome.reason)
         # Anyone can submit bytes with a wrong signature, and the payer's real transaction may still
         # settle.
         if reason in _UNAUTHORISED or (digest is None and reason is RejectReason.ID_TAKEN):
             raise Untrusted(
-                f"{node} returned the receipt of a transaction that did not consume the id"
+                f"{node} returned the receipt of a rejected transaction that did not consume "
+                "the id, so it does not prove the outcome of this payment"
             )
         return outcome_of(receipt, self._exponents)
 
@@ -248,7 +251,10 @@ class Checker:
         state = _read(node, "state proof", lambda: state_from_document(proof.state))
         block = _read(node, "block proof", lambda: block_from_document(proof.block))
         if len(blind) != 32:
-            raise Untrusted(f"{node} returned a blinding value of {len(blind)} bytes instead of 32")
+            raise Untrusted(
+                f"{node} returned an account proof with a blinding value of {len(blind)} bytes "
+                "instead of 32"
+            )
         self._expect(node, self._verifier.record(key, value, blind, state, block))
         record = _read(node, "account record", lambda: account_record.read(value))
         return CheckedAccount(record, block.header)
@@ -311,7 +317,10 @@ class Checker:
                 f"{node} returned a receipt whose Merkle paths do not match the block's roots"
             )
         if (outcome.height, outcome.lane) != (header.height, header.lane):
-            raise Untrusted(f"{node} returned a receipt for another height or lane")
+            raise Untrusted(
+                f"{node} returned a receipt for another height or lane (consensus group) than the "
+                "block that should prove it"
+            )
         receipt = receipt_of(signed.raw, bundle.block, item)
         if (
             isinstance(receipt, Receipt2)

@@ -113,7 +113,10 @@ class Proofs:
             return None
         outcome = self._wallet.checker.receipt_of_place(answer.node, document)
         if _place(outcome) != place:
-            raise Untrusted("the books service returned a receipt for another position")
+            raise Untrusted(
+                "the books service returned a receipt for another position in the ledger than the "
+                "one requested"
+            )
         return outcome
 
     async def _sees_receipts(self) -> bool:

@@ -236,7 +236,10 @@ class Session:
             if self._account is None:
                 await self._owners.check(payer.account, self._key_address)
             elif payer.account != self._account:
-                raise Untrusted("the books service returned an account that is not this provider's")
+                raise Untrusted(
+                    "the books service returned a different account than the one that this web3 "
+                    "provider pays from"
+                )
             self._payer = payer
             self._wallet.own_account = AccountId(self._payer.account)
         return self._payer

@@ -78,8 +78,8 @@ class Absences:
         if start_ms >= mark.oldest_ms:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                "The expiry window for this deadline has not closed on this node yet. Try "
-                "again later.",
+                "This node cannot prove yet that the payment was never ordered, because the "
+                "time window that contains its deadline has not closed. Try again later.",
                 closed_before_ms=mark.oldest_ms,
             )
         key = window_key(start_ms)
@@ -110,7 +110,8 @@ class Absences:
             if row is None and (start_ms, len(rows)) < windows_from(self._ledger.store):
                 raise Refused(
                     RejectReason.BELOW_SNAPSHOT,
-                    "This node has pruned the expiry window for this deadline. Try another node.",
+                    "This node has pruned the records that it needs to prove whether a "
+                    "payment with this deadline was ordered. Try another node.",
                 )
             rows.append(
                 present(row, "a row of a closed expiry window is missing", start_ms=start_ms)

@@ -140,23 +140,26 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
     header, result, height = outline.header, outline.result, outline.header.height
     outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
     if root_of([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
-        raise _false(f"the outcomes of block {height} do not match its receipts root")
+        raise _false(f"the transaction outcomes of block {height} do not match its receipts root")
     ordered = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
     if root_of([outcome.body_id for outcome in ordered]) != header.tx_root:
-        raise _false(f"the outcomes of block {height} do not match its transactions")
+        raise _false(f"the transaction outcomes of block {height} do not match its transactions")
     if [(each.height, each.index) for each in outcomes] != [
         (height, index) for index in range(len(outcomes))
     ]:
-        raise _false(f"the outcomes of block {height} have the wrong heights or indexes")
+        raise _false(
+            f"the transaction outcomes of block {height} have the wrong heights or indexes"
+        )
     if ordered != outcomes[: len(ordered)]:
         raise _false(
-            f"the outcomes of block {height} are out of order: those of its own transactions must "
-            "come first"
+            f"the outcomes of block {height} are out of order: outcomes of the block's own "
+            "transactions must come before those of payments from earlier blocks"
         )
     wanted = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
     if [body_id(raw) for raw in outline.alone] != wanted:
         raise _false(
-            f"the transactions included for block {height} are not the ones that consumed no id"
+            f"the peer sent the wrong transactions for block {height}: it must send exactly "
+            "those that were rejected without using up their idempotency key"
         )
     return outcomes
 

@@ -84,8 +84,9 @@ async def join_in(
     if signed:
         raise OperationalError(
             "this node's double-sign guard has signed before, but its ledger is missing. A "
-            "snapshot cannot restore its votes. Replace this validator using the bank's spare "
-            "id (`tallystick node prepare-spare`)"
+            "snapshot cannot restore the validator's earlier votes, so it could contradict "
+            "them. Replace this validator using the bank's spare id (`tallystick node "
+            "prepare-spare`)"
         )
     if aside.ready:
         aside.exchange()

@@ -213,7 +213,7 @@ class SnapshotBuilder:
             )
         self.check(certificate)
         if self._beginning and (fault := self._beginning[0].fault(blocks[0].header)) is not None:
-            raise _bad_proof(f"invalid pruning boundary: {fault}")
+            raise _bad_proof(f"the snapshot has an invalid pruning boundary: {fault}")
         self._keep(blocks, certificate, answer.opens)
         return len(blocks)
 
@@ -290,7 +290,10 @@ class SnapshotBuilder:
         window entries the source has pruned.
         """
         if (certificate.height, certificate.link) != (self.height, self.link):
-            raise _bad_proof(f"the offered state is not for block {self.height}")
+            raise _bad_proof(
+                f"the state snapshot that the peer offered is not for block {self.height}, the "
+                "last downloaded block"
+            )
         if any(key != schema.WINDOWS_FROM or len(value) != 16 for key, value in rows):
             raise _bad_proof("the first state chunk contains unexpected rows")
         self._check_early_enough()
@@ -307,7 +310,9 @@ class SnapshotBuilder:
         since_ms = reserved_since_ms(time_ms, self._genesis.parameters)
         if horizon is not None and horizon.header.time_ms >= since_ms:
             raise BoundaryTooRecent(
-                f"the snapshot starts at block {horizon.first}, too late to cover all reserved ids"
+                f"the snapshot starts at block {horizon.first}, too late to include all "
+                "payment ids that are still reserved, so this node could not detect duplicate "
+                "payments"
             )
 
     def take_rows(self, chunk: StateChunk) -> bool:

@@ -272,7 +272,7 @@ def _final(store: Store) -> int:
     try:
         return final_of(store.get(schema.FINAL))[0]
     except Damaged as damaged:
-        raise OperationalError(f"the row of the last final block {damaged}") from None
+        raise OperationalError(f"the database record of the last final block {damaged}") from None
 
 
 def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:

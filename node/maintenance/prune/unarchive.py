@@ -173,12 +173,12 @@ def contents_of(file: ArchiveFile, rows: list[Row]) -> tuple[Horizon | None, lis
         horizon, rows = HORIZON.decode(rows[0][1]), rows[1:]
     heights = range(file.first, file.last + 1)
     if len(rows) != len(heights) or (1 if horizon is None else horizon.first) != file.first:
-        raise Damaged("its blocks do not match the range in its name")
+        raise Damaged("the archive file's blocks do not match the range in its name")
     records = []
     for (key, value), height in zip(rows, heights, strict=True):
         record = block_record(value)
         if key != schema.at_height(schema.BLOCK, height) or record.header.height != height:
-            raise Damaged("its blocks do not match the range in its name")
+            raise Damaged("the archive file's blocks do not match the range in its name")
         records.append(record)
     return horizon, records
 

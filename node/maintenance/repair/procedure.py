@@ -166,8 +166,9 @@ async def repair_in(
         if promises.lost_batches and not give_up_held:
             raise OperationalError(
                 f"{promises.lost_batches[0]}. This node acknowledged storing these payments, "
-                "and f other validators also store each of them. Nothing was changed; add "
-                "--give-up-held to continue without them"
+                "and f other validators also store each of them (f is the number of faulty "
+                "validators tolerated). Nothing was changed; add --give-up-held to repair the "
+                "ledger without this node's copies"
             )
         own, came = LocalBlocks(source, _archived(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):

@@ -66,7 +66,10 @@ def recover_commitments(
             raise VoteRecordLost(f"the database's {name} record is damaged: it {fault}")
         rows[key] = value
     if _sequence(guard_record) > _sequence(rows.get(schema.GUARD)):
-        raise VoteRecordLost("the double-sign guard is ahead of the database")
+        raise VoteRecordLost(
+            "the double-sign guard is ahead of the database: it records votes that the database "
+            "has lost"
+        )
     rows.update(_pending(store, engine, height))
     batches, lost = _readable(store, schema.BATCH, "stored payments", engine)
     evidence, _ = _readable(store, schema.EVIDENCE, "evidence", engine)
@@ -98,7 +101,8 @@ def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes
         for key, value in store.scan(schema.PENDING):
             if (fault := row_fault(key, value, engine)) is not None:
                 raise VoteRecordLost(
-                    f"block {key[1:].hex()}, which was stored before a vote, is damaged: it {fault}"
+                    f"pending block {key[1:].hex()}, which this node saved in order to vote on "
+                    f"it, is damaged: it {fault}"
                 )
             if BLOCK_DATA.decode(value).header.height > height:
                 rows[key] = value
@@ -106,7 +110,7 @@ def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes
         if isinstance(error, VoteRecordLost):
             raise
         raise VoteRecordLost(
-            f"cannot read the blocks that were stored before voting: {error}"
+            f"cannot read the pending blocks that this node saved in order to vote on them: {error}"
         ) from None
     return rows
 

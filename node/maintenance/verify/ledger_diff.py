@@ -103,7 +103,9 @@ class StoredLedger:
             self.height = final_of(read(store, schema.FINAL))[0]
             self.horizon = read_horizon(store)
         except Damaged as damaged:
-            raise OperationalError(f"{name}: the row of the last final block {damaged}") from None
+            raise OperationalError(
+                f"{name}: the database record of the last final block {damaged}"
+            ) from None
         self.first = 1 if self.horizon is None else self.horizon.first
 
     def link(self, height: int) -> bytes:

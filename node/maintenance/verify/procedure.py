@@ -117,7 +117,7 @@ def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> 
         )
         raise OperationalError(
             f"{RejectReason.BELOW_SNAPSHOT.code}: cannot re-execute from genesis: {why}. Use "
-            "depth merkle here, and depth execute on another node"
+            "--depth merkle on this node, and --depth execute on a node that has all blocks"
         )
     return first
 

@@ -65,6 +65,9 @@ def _entries(store: Store, start_ms: int, count: int) -> WindowEntries:
     while entries.count < count:
         row = read(store, schema.consumed_row(start_ms, entries.rows))
         if not row or len(row) % ENTRY_BYTES:
-            raise Damaged(f"row {entries.rows} of its entries is missing or truncated")
+            raise Damaged(
+                f"row {entries.rows} of the transactions recorded for this expiry period is "
+                "missing or truncated"
+            )
         entries.add(row)
     return entries

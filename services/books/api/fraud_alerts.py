@@ -214,7 +214,7 @@ FRAUD_ALERT_HANDLERS: Final[dict[str, Handler]] = {
 
 def _wanted(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
     if query.get("judged") not in _JUDGED:
-        raise Refused(RejectReason.BAD_REQUEST, "judged must be true or false.")
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `judged` must be true or false.")
     page = parse_search_query(query, zone)
     return FraudAlertQuery(
         from_ms=page.from_ms,

@@ -30,7 +30,10 @@ async def cases(request: web.Request) -> web.Response:
     query = query_of(request, _PERIOD | {MIN_HEIGHT, "digest", "after", "limit"})
     zone = request.app[BOOKS].zone
     if "until" in query and "since" not in query:
-        raise Refused(RejectReason.BAD_REQUEST, "until requires since.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The parameter `until` can only be used together with `since`.",
+        )
     if "digest" in query and "since" in query:
         raise Refused(RejectReason.BAD_REQUEST, "Specify either digest or a period, not both.")
     digest = _digest_from(query["digest"]) if "digest" in query else None

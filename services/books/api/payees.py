@@ -176,7 +176,7 @@ async def listed(request: web.Request) -> web.Response:
     """Return one page of the bank's payee directory."""
     before, ended = request.query.get("older_than"), request.query.get("ended", "false")
     if ended not in ("true", "false"):
-        raise Refused(RejectReason.BAD_REQUEST, "ended must be true or false.")
+        raise Refused(RejectReason.BAD_REQUEST, "The parameter `ended` must be true or false.")
     older_than = None if before is None else _id(before)
     viewer = viewer_in(request)
     found = await ask(

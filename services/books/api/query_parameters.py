@@ -60,7 +60,7 @@ def parse_search_query(query: Mapping[str, str], zone: ZoneInfo) -> PaymentQuery
     """Parse the paging and filter parameters of a history or search request."""
     order = query.get("order", "newest")
     if order not in ("newest", "oldest"):
-        raise _bad("order must be newest or oldest.")
+        raise _bad("The parameter `order` must be `newest` or `oldest`.")
     given: dict[str, Any] = {"newest_first": order == "newest"}
     for name in ("after", "before"):
         if name in query:
@@ -97,8 +97,8 @@ def heights_from(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -
     ]
     if len(ways) > 1:
         raise _bad(
-            "Specify the period in only one way: period, since and until, or first_height and "
-            "last_height."
+            "Specify the period in only one way: with `period`, with `since` and `until`, or "
+            "with `first_height` and `last_height`."
         )
     newest = look.as_of.height
     if "period" in query:
@@ -110,7 +110,7 @@ def heights_from(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -
             return height_at(look, begin - 1) + 1, newest
         end = parse_time_parameter(query["until"], "until", zone)
         if end < begin:
-            raise _bad("until must not be earlier than since.")
+            raise _bad("The parameter `until` must not be earlier than `since`.")
         asked = period_between(look, begin, end)
         return asked.first_height, asked.last_height
     first = height_from(query.get("first_height", "1"), "first_height")

@@ -67,7 +67,10 @@ def style_of(request: web.Request) -> CsvStyle:
     """
     decimal = request.query.get("decimal", "").strip()
     if decimal not in ("", "comma", "point"):
-        raise Refused(RejectReason.BAD_REQUEST, "decimal must be comma or point.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The parameter `decimal` (the decimal separator) must be `comma` or `point`.",
+        )
     return style_for(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
 
 

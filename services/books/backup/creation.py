@@ -47,7 +47,7 @@ def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | No
     network, secret = store.peek(identity_of) or (None, None)
     if network is None:
         raise OperationalError(
-            "the store is missing, empty or corrupt; there is nothing to back up"
+            "the books database is missing, empty or corrupt; there is nothing to back up"
         )
     if secret is not None and not keys.exists():
         raise OperationalError(missing(keys.where))

@@ -106,8 +106,9 @@ def _restore_files(
                 _merge_keys(vault, backup, has_keys)
             elif not is_paired:
                 raise OperationalError(
-                    f"neither this store's key database nor the backup's {manifest.keys_file} "
-                    "exists. Specify this or any later key backup with --keys"
+                    "the keys that decrypt personal data are missing: neither this store's "
+                    f"key database nor the backup's {manifest.keys_file} exists. Pass that key "
+                    "backup, or any later one, with --keys"
                 )
             vault.begin(secret)
             key_reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
@@ -132,11 +133,14 @@ def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[Pers
     if current is not None and current == secret:
         return store.peek(_erasure_log)
     if source.keys_only:
-        raise OperationalError("--keys-only requires the store that the backup was made from")
+        raise OperationalError(
+            "--keys-only requires the store that the backup was made from, but the configured "
+            "books database is missing or is a different one"
+        )
     if current is not None and store.peek(_has_records):
         raise OperationalError(
-            "the current store is not the one that the backup was made from, and it contains "
-            "records. Check --config, or move that store away first"
+            "the current store is not the one that the backup was made from, and restoring "
+            "would overwrite its records. Check --config, or move that store away first"
         )
     return None
 

@@ -47,7 +47,9 @@ def returned(
         )
     ).one_or_none()
     if paid is None:
-        raise Refused(RejectReason.NOT_FOUND, f"The account received no payment at {place}.")
+        raise Refused(
+            RejectReason.NOT_FOUND, f"The account received no payment at ledger position {place}."
+        )
     id_ = return_id_of(paid.id)
     if id_ is None:
         return 0, 0, look.as_of

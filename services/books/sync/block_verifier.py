@@ -176,16 +176,25 @@ def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
     """
     if len(links) == 1:
         if run.peaks:
-            raise _invalid("a single-block range must not include history peaks")
+            raise _invalid(
+                "the node sent Merkle subtree roots of the block history with a single block; "
+                "they are allowed only with several blocks"
+            )
         return
     first, last = run.blocks[0].header, run.blocks[-1].header
     if len(run.peaks) != 32 * first.height.bit_count():
-        raise _invalid(f"the history peaks before block {first.height} have the wrong length")
+        raise _invalid(
+            "the node sent the wrong number of Merkle subtree roots for the history before block "
+            f"{first.height}"
+        )
     history = Peaks(first.height, run.peaks)
     below = history.root()
     history.extend([leaf_hash(link) for link in links[:-1]])
     if (below, history.root()) != (first.history_root, last.history_root):
-        raise _invalid(f"the history before block {first.height} does not match the history roots")
+        raise _invalid(
+            f"the hashes that the node sent for the history before block {first.height} do not "
+            "match the history roots in the block headers"
+        )
 
 
 def _check_contents(block: RunBlock) -> None:
@@ -196,7 +205,7 @@ def _check_contents(block: RunBlock) -> None:
     if root_of(leaf_hashes(block.bodies)) != block.header.tx_root:
         raise _invalid(f"the transactions of block {height} do not match its transaction root")
     if root_of(leaf_hashes(block.outcomes)) != block.result.receipts_root:
-        raise _invalid(f"the outcomes of block {height} do not match its receipts root")
+        raise _invalid(f"the transaction outcomes of block {height} do not match its receipts root")
     # Outcomes beyond the block's own transactions belong to earlier payments that ended in this
     # block, so they must have a different cause.
     later = [OUTCOME.decode_own(leaf).cause for leaf in block.outcomes[len(block.bodies) :]]
@@ -204,7 +213,8 @@ def _check_contents(block: RunBlock) -> None:
         raise _invalid(f"block {height} does not have exactly one outcome per transaction")
     if block.findings and _committed(block) != commitments_to(block.findings):
         raise _invalid(
-            f"the findings of block {height} do not match the commitments in its outcomes"
+            f"the anti-money-laundering findings of block {height} do not match the "
+            "commitments in its outcomes"
         )
 
 

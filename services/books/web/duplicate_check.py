@@ -57,7 +57,10 @@ def next_attempt(
         found = payment_with_key(look, viewer, payer, id_)
         if found is None or found.status not in (Status.REJECTED, Status.EXPIRED):
             return id_, found
-    raise Refused(RejectReason.BAD_FIELD, "Too many attempts were rejected. Start a new payment.")
+    raise Refused(
+        RejectReason.BAD_FIELD,
+        "Too many attempts to send this payment were rejected. Start a new payment.",
+    )
 
 
 def payment_page_url(place: Place, *, before: bool) -> str:

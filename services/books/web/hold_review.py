@@ -85,7 +85,7 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
     genesis = visit.pages.books.genesis
     ruling = VERDICTS.get(said.get("verdict", ""))
     if ruling is None:
-        raise Refused(RejectReason.BAD_FIELD, "Choose a decision.")
+        raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
     fraud = _disposition_from_form(visit, said, known)
     if ruling is Ruling.LET_GO and IS_FRAUD.get(fraud):
         return await _render_case(

@@ -297,7 +297,10 @@ def event_from(text: str) -> tuple[int, int]:
     """Return the (position, side) of an event id. Raises `Refused(BAD_REQUEST)`."""
     place, _, side = text.rpartition("-")
     if side not in ("0", "1") or "-" not in place:
-        raise Refused(RejectReason.BAD_REQUEST, "after must be an event id, such as 48210-17-0.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "The parameter `after` must be an event id, such as 48210-17-0.",
+        )
     return parse_place(place).position, int(side)
 
 

@@ -117,7 +117,10 @@ def merge_descriptor_signatures(one: Card, other: Card) -> Card:
     differ.
     """
     if one.fingerprint != other.fingerprint:
-        raise Refused(RejectReason.BAD_FIELD, "the two gateway descriptors have different contents")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "cannot merge the signatures: the two gateway descriptors have different contents",
+        )
     signatures = tuple(sorted({*one.signatures, *other.signatures}))
     return structs.replace(one, signatures=signatures)
 

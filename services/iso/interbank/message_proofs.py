@@ -37,7 +37,8 @@ def prove(look: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> MessageProo
         if not isinstance(message, AnnouncedPayment):
             raise Refused(
                 RejectReason.NOT_FOUND,
-                "the message is unreadable because one of its data subjects has been erased",
+                "the message is unreadable because the personal data of someone named in it "
+                "has been erased",
             )
         receipt = receipt_at(look.connection, place_at(position))
         return proof_of(message.document, message.salt, receipt)
