@@ -1,4 +1,5 @@
-"""Builds account reports from the books: camt.053 for a closed day, camt.052 for the current day.
+"""Builds ISO 20022 account reports from the indexed ledger: a statement (camt.053) for a past day,
+and an intraday report (camt.052) for the current day.
 
     reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone, known=source)
     async for file in reporter.day(CLOSED_DAY, account, date(2026, 12, 23), now): …
@@ -205,8 +206,8 @@ class Reporter:
     def _report_specs(
         self, look: ReadSnapshot, name: str, account: bytes, day: date, asked: OriginalQuery | None
     ) -> list[_ReportSpec]:
-        """Return the parameters of a day's report for each asset. Non-currency assets are
-        skipped.
+        """Return the parameters of an account's daily reports, one for each currency that it has
+        held. Assets that are not currencies are skipped.
         """
         number = require_readable_account(look, self.viewer, account)
         begin_ms = midnight_ms(day, self.zone)
@@ -239,7 +240,7 @@ class Reporter:
         return sorted(found, key=lambda wish: wish.money.currency)
 
     def _page(self, look: ReadSnapshot, wish: _ReportSpec, after: Place) -> _Page:
-        """Return the next page of entries after `after`, with the day's opening and closing
+        """Return the next page of a report's entries, with the day's opening and closing
         balances.
         """
         before = Place(wish.last_height + 1, 0)

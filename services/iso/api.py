@@ -148,8 +148,9 @@ GATEWAY_PARTS: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
 
 
 def make_iso_app(parts: ApiParts, front: MiddlewareParts, passed: Handler) -> web.Application:
-    """Create the gateway's web application. `passed` handles envelopes from other banks'
-    gateways.
+    """Create the gateway's web application.
+
+    `passed` is the handler for encrypted messages from other banks' gateways.
     """
     handlers: Mapping[str, Handler] = {
         "iso_take": _submit_messages,
@@ -170,7 +171,8 @@ def make_iso_app(parts: ApiParts, front: MiddlewareParts, passed: Handler) -> we
 def _with_implied_scope(
     gate: AccessControl, token_file: Path | None, principal: Principal
 ) -> Principal:
-    """Add the scope `gateway` to a `submit` token that has the same subject as the gateway's token.
+    """Grant the `gateway` scope to a caller who may submit payments and whose token has the same
+    subject as the gateway's own token.
 
     This keeps the bank's own tokens working if they were issued before that scope existed. The
     token file is read on each such request, so a renewed token takes effect immediately.

@@ -1,4 +1,5 @@
-"""Computes booked balances, in which a held payment is debited only when it settles.
+"""Computes the booked balances for account statements. A payment that is held for review reduces
+the booked balance only when it settles.
 
 The ledger reserves the funds of a held payment immediately, so the ledger balance is the available
 balance. A statement shows both balances.
@@ -33,7 +34,7 @@ def booked_minor(line: Line) -> int:
 def count_unknown(
     look: ReadSnapshot, account: int, asset: int, first_height: int, last_height: int
 ) -> int:
-    """Return how many of an account's entries in these blocks this release cannot interpret."""
+    """Count an account's entries in a block range that this software version cannot interpret."""
     entries, payments = look.tables.entries, look.tables.payments
     count = look.connection.scalar(
         select(func.count())

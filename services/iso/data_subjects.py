@@ -1,4 +1,4 @@
-"""Determines the data subjects of a message.
+"""Determines whose personal data an ISO 20022 message contains (its data subjects, in GDPR terms).
 
 A message is encrypted under the keys of all its data subjects, so erasing any one of them makes it
 unreadable. A return, recall or status report may repeat names from the original payment anywhere,
@@ -45,7 +45,11 @@ _INDIRECT_PARTY: Final = re.compile(
 def data_subjects_of(
     vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
 ) -> list[tuple[PersonId, ...]]:
-    """Return the data subjects of each (content, canonical form) pair, registering any new ones."""
+    """Return the ids of the people whose personal data each message contains, and register any who
+    are not known yet.
+
+    Each message is given as its parsed content and its canonical XML.
+    """
     living = vault.living(person for some in originals.values() for person in some)
     inherited, marks = [], []
     for content, canonical in messages:
@@ -81,7 +85,9 @@ def code_of(agent: Agent | None) -> str:
 
 
 def _marks(content: Content) -> list[list[str]]:
-    """Return the identifiers of the payer and the payee, falling back to a bank's name."""
+    """Return the identifiers, such as name and IBAN, of a message's payer and payee. Where there is
+    no customer, a bank's name is used instead.
+    """
     match content:
         case CustomerTransfer():
             return _customers(content)
@@ -99,7 +105,9 @@ def _marks(content: Content) -> list[list[str]]:
 
 
 def _with_named(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
-    """Return `marks` plus the identifiers of any other parties that the document names."""
+    """Extend a list of party identifiers with the names and IBANs of any other parties that the XML
+    document mentions.
+    """
     found = list(marks)
     for _, name, iban in _NAMED.findall(canonical) if b"<Pty>" in canonical else ():
         found.append([_name(name), iban_mark(iban.decode())] if iban else [_name(name)])

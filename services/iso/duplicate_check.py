@@ -1,9 +1,10 @@
-"""Looks up which transaction has used a payment's id on the ledger.
+"""Detects duplicate payments by checking whether a ledger transaction has already used a payment's
+id (its idempotency key).
 
 The ledger allows only one transaction per id, so that transaction determines the payment's status.
-The store is not authoritative, because it may have been restored from a backup or have lost a
-message to an erasure. The gateway therefore does this lookup before it pays, rejects, cancels or
-reports a payment.
+The gateway's database is not authoritative, because it may have been restored from a backup or have
+lost a message to an erasure. The gateway therefore does this lookup before it pays, rejects,
+cancels or reports a payment.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ _BOOKS_BEHIND: Final = Verdict(
 
 @dataclass(frozen=True, slots=True)
 class EarlierTransaction:
-    """The transaction that has used an id."""
+    """The status and details of the ledger transaction that has already used a payment id."""
 
     verdict: Verdict
     """The transaction's status. It is also PDNG if the lookup failed, in which case the other
@@ -65,12 +66,16 @@ class EarlierTransaction:
 
     @property
     def is_unknown(self) -> bool:
-        """Whether the lookup failed, so that the id may or may not be used."""
+        """Whether the ledger lookup failed, so that it is unknown whether the payment id has been
+        used.
+        """
         return not (self.verdict.is_final or self.verdict.is_held)
 
 
 class DuplicateCheck:
-    """Checks whether payment ids have been used on the ledger, using one wallet's token."""
+    """Checks whether payment ids have already been used on the ledger. It queries the nodes with
+    the access token of the given wallet.
+    """
 
     def __init__(self, wallet: Wallet, books: Books) -> None:
         """Set up the check.
@@ -84,7 +89,8 @@ class DuplicateCheck:
     async def among(
         self, ids: Sequence[bytes], account: AccountId | None = None
     ) -> dict[bytes, EarlierTransaction]:
-        """Return the earlier transaction for each id that was used or may have been used.
+        """Look up payment ids on the ledger, and return the earlier transaction for each id that
+        was used. An id whose lookup failed gets a result that is marked as unknown.
 
         Ids that are missing from the result were never used. `account` defaults to the wallet's.
         """
@@ -123,7 +129,8 @@ class DuplicateCheck:
     def _booked(
         self, look: ReadSnapshot, account: AccountId, id_: bytes
     ) -> EarlierTransaction | None:
-        """Look up an id in the bank's books database.
+        """Look up the transaction that used a payment id in the bank's own index of the ledger (the
+        books database).
 
         The database may lag only by blocks so recent that the ledger still reserves their ids.
         """
@@ -149,7 +156,7 @@ def unknown(why: str) -> EarlierTransaction:
 
 
 def earlier_of(outcome: ReceiptOutcome) -> EarlierTransaction:
-    """Summarize the transaction in an outcome's receipt."""
+    """Extract a transaction's status, payee and amount from its ledger receipt."""
     signed = decode(present(outcome.receipt, "the outcome has no receipt").transaction)
     note = note_of(signed)
     verdict = refusal_in(note) or status_for_outcome(outcome)

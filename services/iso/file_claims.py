@@ -1,8 +1,9 @@
-"""Records on the ledger which pain.001 has used a `MsgId`, so that a restore cannot forget it.
+"""Records on the ledger which payment file (pain.001) has used a `MsgId`. Reuse of the `MsgId` is
+then detected even after the gateway's database is restored from a backup.
 
 An order without a UETR is identified by its account, `MsgId` and position. A second file with the
 same `MsgId` would therefore pay an order again if it moves the order, or adds or removes its UETR.
-Before the gateway pays any order, it uses up the file's key with a marker
+Before the gateway pays any order, it uses up the file's key with a marker transaction
 (`wallet.core.marker_transactions`). The marker's note is a hash of the file's payment ids and
 amounts, which the ledger records anyway.
 """
@@ -35,7 +36,9 @@ _OTHER_FILE: Final = refused(
 
 
 class FileClaims:
-    """Claims the `MsgId` of pain.001 files on the ledger, and checks earlier claims."""
+    """Reserves the `MsgId` of each pain.001 file on the ledger, and detects a different file that
+    reuses it.
+    """
 
     def __init__(
         self, before: DuplicateCheck, refusals: Refusals, database: Database, vault: Vault
@@ -48,7 +51,8 @@ class FileClaims:
         """Ensures that only one of a large file's concurrent batches submits the claim."""
 
     async def reused(self, summaries: Sequence[Message]) -> Message | None:
-        """Return the first summary whose `MsgId` another file is known to have claimed.
+        """Check pain.001 files for a `MsgId` that a different file has already reserved on the
+        ledger. Return the summary of the first such file, or None.
 
         Files are accepted while the nodes are unreachable. `claim` checks them before they pay.
         """
@@ -64,7 +68,11 @@ class FileClaims:
         return None
 
     async def claim(self, payments: Sequence[tuple[store.Row, Message]]) -> dict[int, Verdict]:
-        """Claim the files of customer orders, and return by row why an order must not be paid."""
+        """Reserve on the ledger the `MsgId` of each file that these payment orders came from.
+
+        Returns:
+            The status, by row number, of each order that must not be paid.
+        """
         files = {row.number: file_key_of(message) for row, message in payments if message.order}
         if not files:
             return {}
@@ -75,8 +83,9 @@ class FileClaims:
         return {number: why for number, key in files.items() if (why := verdicts.get(key))}
 
     async def _notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
-        """Return the claim notes of stored files. Earlier releases stored files under other
-        keys.
+        """Return the hash that identifies each stored file's payments in its `MsgId` reservation.
+
+        Files that earlier releases stored are omitted, because they have different keys.
         """
         rows = await self._database.read(store.found, keys)
         pairs = [(row.people, row.sealed) for row in rows.values()]
@@ -89,8 +98,10 @@ def _note(summary: Message) -> bytes:
 
 
 def _verdict(claim: EarlierTransaction, note: bytes) -> Verdict | None:
-    """Return None if the claim has this note, PDNG if the claim is unknown, otherwise a
-    rejection.
+    """Check that the `MsgId` reservation on the ledger belongs to this file.
+
+    Returns:
+        None if it does, PDNG (pending) if the lookup failed, and otherwise a rejection.
     """
     if claim.is_unknown:
         return claim.verdict

@@ -57,7 +57,7 @@ class _Changed(Exception):
 
 
 class Inbox:
-    """Watches the gateway's `in` folder and passes new files to the intake."""
+    """Watches the gateway's `in` folder, and has each new message file validated and stored."""
 
     def __init__(
         self,
@@ -67,7 +67,10 @@ class Inbox:
         call: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create the folder if needed. `call` is invoked whenever new messages have been stored."""
+        """Create the `in` folder if it does not exist.
+
+        `call` is invoked whenever new messages have been stored.
+        """
         self._folder = folder
         self._intake = intake
         self._answers = answers
@@ -168,7 +171,9 @@ class Inbox:
         return True
 
     async def _reject(self, file: Path, stamp: Stamp, bad: FileRejection) -> bool:
-        """Reject a file with an admi.002, or return False if its upload may be unfinished."""
+        """Answer an invalid file with a rejection message (admi.002). Return False instead if the
+        file may still be being uploaded.
+        """
         if _stamp(file) != stamp:
             return False
         is_malformed = bad.message is None and not bad.reference
@@ -190,7 +195,9 @@ class Inbox:
 
 
 def _stamp(file: Path) -> Stamp | None:
-    """Return the file's current stamp, or None if it is missing or must be ignored."""
+    """Return the file's modification time, size and inode, or None if the file is missing or must
+    be ignored.
+    """
     is_ignored = file.name.startswith(".") or file.name.lower().endswith(UNFINISHED)
     if is_ignored and _read_stamp(file) is None:
         return None
@@ -202,7 +209,11 @@ def _stamp(file: Path) -> Stamp | None:
 
 
 def _read_stamp(file: Path) -> Stamp | None:
-    """Return the stamp that a renamed file had when it was read; None for any other file."""
+    """Return the modification time, size and inode that a file had when the gateway read it.
+
+    These are encoded in the name that the gateway gives a file after reading it. For any other
+    file, the result is None.
+    """
     found = _RENAMED.fullmatch(file.name)
     return None if found is None else Stamp(int(found[1]), int(found[2]), int(found[3]))
 
@@ -218,7 +229,8 @@ def _may_delete(file: Path, quiet_s: float) -> bool:
 
 
 def _retire(file: Path, read: Stamp, quiet_s: float) -> None:
-    """Rename a file that was read, and delete it if it cannot contain or receive unread data.
+    """Rename a file that has been processed, then delete it if it is unchanged and no process can
+    still write to it.
 
     Renaming comes first, because a sender may replace the file under its old name at any moment.
     """
@@ -234,7 +246,9 @@ def _retire(file: Path, read: Stamp, quiet_s: float) -> None:
 
 
 def _verified_pieces(file: Path, stamp: Stamp) -> Iterator[bytes]:
-    """Yield the file's content, then raise `_Changed` if it no longer has this stamp."""
+    """Yield the file's content in chunks, then raise `_Changed` if the file was modified
+    meanwhile.
+    """
     yield from _pieces(file)
     if _stamp(file) != stamp:
         raise _Changed

@@ -72,7 +72,7 @@ class NoticeSender(Protocol):
 
 
 class FoundPayment(NamedTuple):
-    """A payment that was found in the store or on the ledger."""
+    """A payment that was found in the gateway's database or on the ledger, with its status."""
 
     key: bytes
     """The payment's id on the ledger."""
@@ -102,7 +102,7 @@ class InquiryResults:
 
 @dataclass(frozen=True, slots=True)
 class InquiryHandler:
-    """Answers status requests, recalls and report requests. Implements `Asked`."""
+    """Answers status requests, recalls and report requests. Implements `InquiryResponder`."""
 
     vault: Vault
     answers: GatewayResponses
@@ -150,7 +150,9 @@ class InquiryHandler:
         resolution: RecallResolution,
         answered: InquiryResults,
     ) -> None:
-        """Send a camt.029 to the payer's bank. It is answered only if it cannot be delivered."""
+        """Forward this bank's response to a recall (camt.029) to the payer's bank. The submitter
+        gets a reply only if it cannot be delivered.
+        """
         reporter, error = self.reporter, None
         sent = await reporter.books.ask(notices_for, reporter.bank, row.key, message, resolution)
         if self.telling is None:
@@ -211,8 +213,8 @@ class InquiryHandler:
         return replies
 
     async def _resolutions(self, row: store.Row, message: Message, recall: Recall) -> list[Reply]:
-        """Return a camt.029 for each recalled payment. The replies are final only once all are
-        decided.
+        """Build a response (camt.029) for each payment in a recall request. The responses are
+        interim until every payment in the request has a decision.
         """
         found = [await self._resolution(row, message, each) for each in recall.payments]
         decided = all(each.status in DECIDED for each in found)
@@ -291,8 +293,11 @@ class InquiryHandler:
         )
 
     async def status_from_ledger(self, uetr: str) -> bytes | None:
-        """Return a pacs.002 for a valid UETR, even if the store lacks it, or None if it is
-        unused.
+        """Return a status report (pacs.002) for the payment with this UETR, or None if there is no
+        such payment.
+
+        The payment is found on the ledger even if the gateway's database lacks it. `uetr` must be
+        valid.
         """
         now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
         (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
@@ -306,7 +311,7 @@ class InquiryHandler:
         return payment_status(self.by, message, 1, said.status, said.reason, said.text, now, number)
 
     async def _payment(self, original: Original) -> FoundPayment | None:
-        """Return the payment that `original` refers to, with its current status.
+        """Return the payment that a status request or recall refers to, with its current status.
 
         A customer payment, its cover and its return share a UETR, so the original message name
         selects one. If there is no name, or the named payment is settled by a cover, a payment that
@@ -321,7 +326,9 @@ class InquiryHandler:
         return next(iter(named or others), None)
 
     async def _payments(self, keys: Sequence[bytes]) -> list[FoundPayment]:
-        """Return the payments with these ids. The store is trusted only for final responses."""
+        """Return the payments with these ids and their statuses. A status is read from the ledger
+        unless the gateway has already stored a final response.
+        """
         rows = await self.reporter.books.database.read(store.found, keys)
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
         answers = await self.answers.of([row.number for row in rows.values()])

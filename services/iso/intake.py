@@ -1,8 +1,9 @@
-"""Streams a file of messages into the store, and releases them only if the whole file is valid.
+"""Reads a file of ISO 20022 messages into the gateway's database. The messages are queued for
+processing only if the whole file is valid.
 
 Nothing is paid from a file that contains an error or a future-dated payment. Duplicates are
 detected here: a repeated message gets its original response again, and a different message with the
-same UETR is rejected individually. `worker` processes the released messages.
+same UETR is rejected individually. `worker` processes the queued messages.
 """
 
 import asyncio
@@ -108,7 +109,9 @@ class Intake:
         """
 
     async def begin(self) -> None:
-        """Delete the messages of partly read files, and index the orders of earlier releases."""
+        """At startup, delete the messages of files that were only partly read, and index the
+        payment orders that earlier software versions stored.
+        """
         await self._database.keep(store.drop_unreleased)
         await index_legacy_orders(self._database, self._vault)
 
@@ -181,7 +184,9 @@ class Intake:
 def _without_duplicates(
     new: Sequence[New], messages: Sequence[Message], known: Known, taken: IntakeResult
 ) -> list[New]:
-    """Filter out duplicates. A message that reuses a key with different content gets a new key."""
+    """Filter out messages that were already received. A message that has the same id as an earlier
+    one but different content is kept, under a new database key.
+    """
     hashes = {key: duplicate_hash(message) for key, (_, message) in known.items()}
     left: dict[bytes, New] = {}
     for each, message in zip(new, messages, strict=True):
@@ -207,9 +212,11 @@ def _reused_id(summary: Message) -> _BadFile:
 
 
 def _is_recordable_duplicate(row: store.Row, taken: IntakeResult) -> bool:
-    """Return whether to record a stored message as a duplicate.
+    """Return whether a duplicate message should be listed as a repeat, so that its earlier response
+    is sent again.
 
-    Only released messages are recorded, since a message repeated within one file has one response.
+    Only messages from fully validated files are listed, since a message repeated within one file
+    has one response.
     """
     return row.state is not State.CHECKED and len(taken.repeated) < REPEATED_MAX
 

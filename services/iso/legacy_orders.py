@@ -1,4 +1,5 @@
-"""Recognises pain.001 files whose orders without a UETR were stored by an earlier release.
+"""Detects a resent pain.001 file whose payment orders have no UETR and were stored by an earlier
+software version, which derived their keys differently.
 
 The keys of those orders depend on the initiating party, which can differ when a file is resent. An
 index (`tables.LEGACY_ORDERS`) therefore finds them by debited account, `MsgId` and position. No new
@@ -30,10 +31,11 @@ log = structlog.get_logger("iso")
 
 
 async def index_legacy_orders(database: Database, vault: Vault) -> None:
-    """Index the orders that the store's migration listed, unless that has been done.
+    """Index the payment orders that earlier software versions stored, so that resent files can be
+    detected.
 
-    Each batch is committed separately, so an interrupted run continues where it stopped. An order
-    that has been erased cannot be indexed.
+    The database migration lists the orders to index. Each batch is committed separately, so an
+    interrupted run continues where it stopped. An order that has been erased cannot be indexed.
     """
     count = 0
     while keys := await database.read(_unindexed):
@@ -55,7 +57,9 @@ async def index_legacy_orders(database: Database, vault: Vault) -> None:
 
 
 class LegacyOrders:
-    """Matches the orders of one incoming file with those that an earlier release stored."""
+    """Detects which payment orders in an incoming file were already stored by an earlier software
+    version.
+    """
 
     def __init__(
         self, database: Database, known: Callable[[Iterable[bytes]], Awaitable[Known]]
@@ -72,7 +76,8 @@ class LegacyOrders:
     async def rekeyed(
         self, new: Sequence[New], messages: Sequence[Message]
     ) -> tuple[list[New], Message | None]:
-        """Match the next batch of the file's messages.
+        """Look up the next batch of the file's payment orders among those that an earlier software
+        version stored, and give each match its old database key.
 
         Returns:
             The rows, with the legacy key for each order that is stored under one, and the first
@@ -107,7 +112,9 @@ class LegacyOrders:
 
 
 def _same_order(order: Message, keys: Iterable[bytes], known: Known) -> bytes | None:
-    """Return the first of `keys` under which the store has this order."""
+    """Return the first candidate key whose stored message is the same as this payment order, or
+    None.
+    """
     said = duplicate_hash(order)
     return next(
         (key for key in keys if key in known and duplicate_hash(known[key][1]) == said), None
@@ -122,7 +129,9 @@ def _unindexed(connection: Connection) -> list[bytes]:
 def _index(
     connection: Connection, keys: Sequence[bytes], locations: Mapping[bytes, _Location]
 ) -> None:
-    """Record the locations of orders, and remove the other `keys` from the index."""
+    """Record the file and position of each legacy payment order in the index. Remove the given keys
+    that have no such location.
+    """
     rows = [{"of": key, "file": file, "at": at} for key, (file, at) in locations.items()]
     if rows:
         one = update(LEGACY_ORDERS).where(LEGACY_ORDERS.c.key == bindparam("of"))
@@ -141,7 +150,10 @@ def _sizes(connection: Connection, files: Collection[bytes]) -> dict[bytes, int]
 def _keys_at(
     connection: Connection, locations: Sequence[_Location]
 ) -> dict[_Location, list[bytes]]:
-    """Return the legacy keys at these locations. Each initiating party had its own key."""
+    """Return the database keys of the legacy payment orders at these file positions.
+
+    A position can have several keys, because the key depended on the initiating party.
+    """
     column, positions = LEGACY_ORDERS.c, [position for _, position in locations if position]
     found: dict[_Location, list[bytes]] = defaultdict(list)
     wanted = select(column.file_key, column.position, column.key).where(

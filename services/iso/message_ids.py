@@ -1,4 +1,5 @@
-"""Derives the key of a message, which is the same however and however often the message arrives.
+"""Derives the key that identifies an ISO 20022 message. A resent message gets the same key,
+regardless of how it arrives.
 
 A payment's key is its id on the ledger. It is derived from the UETR as in `tallystick pay`, so a
 manual payment with the same UETR counts as the same payment. Bank transfers and returns share the
@@ -62,7 +63,9 @@ def key_of(message: Message) -> bytes:
 
 
 def file_key_of(message: Message, order: int = 0) -> bytes:
-    """Return the key of the pain.001 that a message belongs to, or of an order in it."""
+    """Derive the key that identifies a pain.001 file from its debited account and `MsgId`. If an
+    order's position is given, derive that order's key instead.
+    """
     content = message.content
     if not isinstance(content, Initiation):
         broken("tried to get the file key of a message that is not a pain.001", name=message.name)
@@ -70,7 +73,8 @@ def file_key_of(message: Message, order: int = 0) -> bytes:
 
 
 def debited_account(orders: Initiation) -> str | None:
-    """Return the account that the first batch debits, normalised; None if there is no batch.
+    """Return the normalized IBAN or number of the account that a pain.001's first batch debits, or
+    None if it has no batch.
 
     It identifies the customer: names are neither unique nor stable.
     """
@@ -95,7 +99,11 @@ def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
 
 
 def keys_of(message: Message) -> tuple[bytes, ...]:
-    """Return every key under which the message is stored unless it conflicts with another one."""
+    """Return the database keys under which a message may be stored: its current key and, if there
+    is one, the key that earlier software versions used.
+
+    A message that conflicts with another one is stored under neither (`key_of_other_content`).
+    """
     legacy = legacy_key_of(message)
     return (key_of(message),) if legacy is None else (key_of(message), legacy)
 

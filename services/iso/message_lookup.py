@@ -28,8 +28,8 @@ from tallystick.services.personal_data.vault import Vault
 
 @dataclass(frozen=True, slots=True)
 class StoredMessages:
-    """Implements `Known` with the gateway's messages and the payee directory. Erased data is
-    omitted.
+    """Supplies account reports with details from the gateway's stored messages and the payee
+    directory. Erased personal data is omitted. Implements `ReportDataSource`.
     """
 
     vault: Vault
@@ -125,7 +125,10 @@ def _amount_of(paid: ReportedPayment) -> Amount:
 
 
 def _amount(message: Message) -> Amount | None:
-    """Return a message's amount. A manual payment with the same id may have had a different one."""
+    """Return the amount that a payment message instructs, or None for any other message.
+
+    A manual payment with the same id may have had a different amount.
+    """
     match message.content:
         case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
             return amount
@@ -135,6 +138,8 @@ def _amount(message: Message) -> Amount | None:
 
 
 def _is_of(passed: AnnouncedPayment, paid: ReportedPayment) -> bool:
-    """Return whether an announcement matches this payment in full, not only in its id."""
+    """Return whether a payment that was announced between gateways has the same id, accounts, asset
+    and amount as the settled payment.
+    """
     said = passed.payment, passed.payer, passed.payee, passed.asset, passed.amount_minor
     return said == (paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor)

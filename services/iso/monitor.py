@@ -1,4 +1,6 @@
-"""Periodic upkeep of a running gateway: renews its lease and checks its token and key."""
+"""Periodic tasks of a running gateway: renews its exclusive lease on the database, and checks that
+its access token and signing key still work.
+"""
 
 import asyncio
 from collections.abc import Callable

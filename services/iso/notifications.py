@@ -39,8 +39,8 @@ class Outbox(Protocol):
     """
 
     async def position(self) -> Place | None:
-        """Return the ledger position up to which everything has been published, or None if it is
-        new.
+        """Return the ledger position up to which all notifications have been published, or None if
+        the outbox has never been used.
         """
         ...
 
@@ -106,7 +106,9 @@ class Notifier:
         return True
 
     def _after(self, look: ReadSnapshot, place: Place) -> tuple[list[ReportFile], Place]:
-        """Return the next notifications after `place`, and the position that they cover."""
+        """Build the next batch of camt.054 notifications after a ledger position, and return it
+        with the position to continue from.
+        """
         newest = _newest(look)
         if newest <= place:
             return [], place

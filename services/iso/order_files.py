@@ -34,7 +34,8 @@ def is_summary(message: Message) -> bool:
 
 
 def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
-    """Replace the end of each pain.001 with one summary for each account that it debits.
+    """Pass messages through, replacing each pain.001's end-of-file record with one summary per
+    debited account. A summary holds hashes of the file's orders, for duplicate detection.
 
     The first half of a summary's content hash covers the orders in their sequence, but not the
     group header. The second half is `payments_hash`.
@@ -59,9 +60,9 @@ def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
 
 
 def payments_hash(summary: Message) -> bytes:
-    """Return 16 bytes that cover only the ids and amounts of a file's orders, in their sequence.
+    """Return a 16-byte hash of the ids and amounts of a file's payment orders, in file order.
 
-    Files with the same hash use the same ledger ids, so they cannot both pay an order. The
-    ledger stores this value permanently, so its definition must not change.
+    Files with the same hash use the same ledger ids, so they cannot both pay an order. The ledger
+    stores this value permanently, so its definition must not change.
     """
     return summary.content_hash[_HALF_BYTES:]

@@ -68,8 +68,8 @@ class FolderOutbox:
         write_output(self._published, f"{until}\n".encode())
 
     def _begin(self) -> AtomicFolder:
-        """Read the position, publish the files staged up to it, and delete the other staged
-        files.
+        """Recover the output folder at startup: publish the prepared notification files up to the
+        saved ledger position, and delete any later ones.
         """
         self._place = self._resume_position()
         folder = self._opened(self._path)
@@ -83,7 +83,9 @@ class FolderOutbox:
         return folder
 
     def _resume_position(self) -> Place | None:
-        """Return the position up to which every notification is published or still staged."""
+        """Return the ledger position to resume from. Every notification up to it has been published
+        or is waiting in the staging folder.
+        """
         inner = self._path / POSITION
         staged = _place_in(inner) if inner.exists() else None
         if not self._published.exists() or (staged is not None and (self._path / STAGED).is_dir()):

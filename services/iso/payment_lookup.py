@@ -69,7 +69,7 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
 
 
 class IdUse(NamedTuple):
-    """The outcome of the transaction that used an id."""
+    """The outcome of the ledger transaction that used a payment id."""
 
     status: int
     reason: int
@@ -81,7 +81,9 @@ class IdUse(NamedTuple):
 
 
 def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
-    """Return the settled outcome under an account's id, or else the newest one that used the id."""
+    """Return the outcome of the transaction in which an account used a payment id, or None if the
+    id is unused. If there are several, prefer the settled one, then the newest.
+    """
     payments, assets = look.tables.payments.c, look.tables.assets.c
     payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
     found = look.connection.execute(

@@ -1,12 +1,13 @@
-"""Pays messages: routes them, sends them to the payee's bank, then signs, stores and submits them.
+"""Executes ISO 20022 payment messages. It finds the payee's account and sends the message to the
+payee's bank, then signs, stores and submits the ledger payment.
 
 Every final status (`Verdict`) is read from the transaction that has the payment's id on the ledger:
 either the payment itself, or the marker with which the gateway rejected it (`refusal_markers`). The
-ledger allows one transaction per id, so no restart or restore of the store can produce a second,
+ledger allows one transaction per id, so no restart or database restore can produce a second,
 different status.
 
 A payment is signed only after the payee's bank has stored its message, and submitted only after its
-signed bytes are in the store.
+signed bytes are in the database.
 """
 
 import asyncio
@@ -132,7 +133,7 @@ class Ledger:
 
 
 class PaymentProcessor:
-    """Pays ISO 20022 messages from one ledger account."""
+    """Executes ISO 20022 payment messages as ledger payments from one account."""
 
     def __init__(
         self,
@@ -145,10 +146,12 @@ class PaymentProcessor:
         zone: tzinfo,
         give_up_ms: int,
     ) -> None:
-        """Set up payments for the bank with the participant id `bank` and the identifiers `by`.
+        """Set up payment processing for one bank.
 
         Args:
             handing: None if messages are not sent to other banks.
+            bank: The bank's participant id.
+            by: The identifiers of the bank in the messages that it writes.
             zone: The time zone in which the network's days begin.
             give_up_ms: The age at which a payment that has not reached the ledger is rejected.
         """
@@ -163,7 +166,8 @@ class PaymentProcessor:
         self._give_up_ms = give_up_ms
 
     async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
-        """Pay new messages, resubmit signed ones, and yield their statuses as they become known.
+        """Submit new payments, resubmit those that were signed earlier, and yield their statuses as
+        they become known.
 
         The caller must pass a payment again later unless it has received a final status for it.
         """
@@ -209,17 +213,18 @@ class PaymentProcessor:
         return (await self._verdicts([payment], used))[row.number] if used else None
 
     async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
-        """Use up any of these payment ids that are unused, and return the ids now known to be
-        used.
+        """Record a rejection on the ledger for each payment id that is still unused, so that it can
+        never be paid. Return the ids that are now known to be used.
         """
         used = await self._ledger.refusals.refuse(refusals)
         return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
 
     async def _lookup(self, payments: Sequence[Paid]) -> dict[bytes, EarlierTransaction]:
-        """Return the transactions under these payments' ids, by the key of the payment's row.
+        """Look up the ledger transactions that have already used these payments' ids, and return
+        them by each payment's database key.
 
-        Earlier releases derived another id from an order without a UETR. That id counts too,
-        unless the store has a message under it, which is then a different order.
+        Earlier releases derived another id from an order without a UETR. That id counts too, unless
+        the database has a message under it, which is then a different order.
         """
         aliases = {
             (row.key, alias)
@@ -241,14 +246,16 @@ class PaymentProcessor:
         return used
 
     def _has_our_signature(self, raw: bytes) -> bool:
-        """Return False for bytes that were signed with a key that has been replaced since."""
+        """Return whether a stored transaction was signed with the gateway's current key."""
         signer = self._wallet.signer
         return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
 
     async def _verdicts(
         self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
     ) -> Verdicts:
-        """Derive payments' statuses from the transactions that have used their ids."""
+        """Determine the status of each payment from the ledger transaction that has already used
+        its id.
+        """
         verdicts: Verdicts = {}
         unsigned = []
         for row, message in payments:
@@ -267,7 +274,9 @@ class PaymentProcessor:
     async def _resolved(
         self, payments: Sequence[Paid]
     ) -> list[tuple[store.Row, Message, Route | Verdict, Amount | Verdict]]:
-        """Return each payment with its route and its amount in the ledger's current assets."""
+        """Return each payment with its destination account and its amount in the ledger's minor
+        units. If a currency is unknown, the ledger's asset list is reloaded first.
+        """
         if not payments:
             return []
         wallet, messages = self._wallet, [message for _, message in payments]
@@ -347,7 +356,9 @@ class PaymentProcessor:
     async def _reserved(
         self, sendings: Sequence[RoutedPayment]
     ) -> tuple[list[RoutedPayment], list[tuple[Paid, Verdict]]]:
-        """Reserve the amounts of returns, and split the payments into payable and blocked ones."""
+        """Reserve the amount of each payment return (pacs.004) against its original payment. Return
+        the payments that may proceed, and the blocked returns with their statuses.
+        """
         ready = [each for each in sendings if each.route.original is None]
         returns = [(each, each.route.original) for each in sendings if each.route.original]
         stopped = []
@@ -369,7 +380,9 @@ class PaymentProcessor:
         sendings: Sequence[RoutedPayment],
         until_ms: int,
     ) -> list[bytes | DeliveryFailure]:
-        """Send payments' messages to one bank, and return a commitment or failure for each."""
+        """Send the payments' ISO 20022 messages to the payee's bank. For each, return the hash
+        commitment to include in the ledger payment, or why delivery failed.
+        """
         messages = await asyncio.to_thread(self._between_banks, sendings)
         handed = [
             OutboundPayment(
@@ -505,7 +518,8 @@ def _money_in(raw: bytes) -> tuple[Amount, bytes]:
 def _status_from_earlier(
     earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
 ) -> Verdict:
-    """Return the status of a message whose id was already used by a payment.
+    """Return the status to report for a message whose payment id an earlier ledger payment has
+    already used.
 
     The payee directory may have changed since, so a different payee does not prove that it was a
     different payment.

@@ -1,4 +1,6 @@
-"""Builds and signs the ledger transaction of a payment, with or without the option of a hold."""
+"""Builds and signs the ledger transaction for a payment. Depending on the configuration, the
+transaction allows the network to hold the payment for review.
+"""
 
 import time
 from typing import Final
@@ -49,7 +51,8 @@ class PaymentSigner:
         return self._active_hold_ms or self._valid_for_ms
 
     async def check_level(self) -> None:
-        """Start using holds once the network supports them.
+        """Check the network's protocol level. Once it supports holding payments for review, start
+        signing payments that may be held.
 
         Raises:
             OperationalError: The protocol level matters, and no node reports it.
@@ -70,7 +73,9 @@ class PaymentSigner:
     def sign(
         self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, now_ms: int
     ) -> Signed:
-        """Sign a payment that carries the message commitment `root`."""
+        """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
+        message.
+        """
         wallet = self._wallet
         common = wallet.terms, wallet.account, PaymentId(id_), now_ms, self.validity_ms
         money = payee, amount.currency, amount.minor

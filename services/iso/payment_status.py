@@ -73,19 +73,24 @@ def rejected(reason: RejectReason) -> Verdict:
 
 
 def refused(code: str, text: str) -> Verdict:
-    """Return a rejection by the gateway itself, which `refusal_markers` records before it is
-    sent.
+    """Return the RJCT status for a payment that the gateway itself rejects.
+
+    `refusal_markers` records the rejection on the ledger before it is reported.
     """
     return Verdict(REJECTED, code, text)
 
 
 def refusal_note(verdict: Verdict) -> bytes:
-    """Return the 32-byte note that records a rejection on the ledger, with its code but no text."""
+    """Encode a rejection as the 32-byte note of a ledger transaction. The note contains the reason
+    code but not the explanation.
+    """
     return (_REFUSAL + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
 
 
 def refusal_in(note: bytes) -> Verdict | None:
-    """Return the rejection that a marker's note records, or None for any other note."""
+    """Decode the rejection that is recorded in a ledger transaction's note, or return None if the
+    note is not a rejection.
+    """
     if not note.startswith(_REFUSAL):
         return None
     code = note.removeprefix(_REFUSAL).rstrip(b"\0").decode(errors="replace")[:4]

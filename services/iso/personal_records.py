@@ -1,4 +1,5 @@
-"""Lists, erases and reassigns the gateway's stored messages about a data subject.
+"""Handles personal data in the gateway's stored messages: lists or erases a person's messages, and
+reassigns messages that were attributed to the wrong person.
 
 The ledger and the books service keep payment ids permanently, so erasing a message cannot cause its
 payment to be made again.

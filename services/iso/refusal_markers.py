@@ -1,8 +1,10 @@
-"""Records the gateway's rejections on the ledger, where a restore of the store cannot undo them.
+"""Records the gateway's payment rejections on the ledger, so that restoring the gateway's database
+from a backup cannot undo them.
 
 Before the gateway reports RJCT or CNCL for a payment that the ledger has not seen, it uses up the
-payment's id with a marker (`wallet.core.marker_transactions`). If a payment with that id is still
-in flight, for example from a process whose store was lost, the ledger decides which comes first.
+payment's id with a marker transaction (`wallet.core.marker_transactions`). If a payment with that
+id is still in flight, for example from a process whose database was lost, the ledger decides which
+comes first.
 """
 
 import asyncio
@@ -35,7 +37,8 @@ class Refusals:
     async def record(
         self, refusals: Mapping[bytes, Verdict], asked_ms: int
     ) -> dict[bytes, EarlierTransaction]:
-        """Use up payment ids, and return the transaction that has each id afterwards.
+        """Record each rejection on the ledger under the payment's id, so that the payment can never
+        be made. Return the transaction that ended up using each id.
 
         Args:
             refusals: The refusal for each id. `DuplicateCheck` must have found the ids unused.
@@ -46,7 +49,9 @@ class Refusals:
         return await self._mark(notes, asked_ms, refusals)
 
     async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, EarlierTransaction]:
-        """Use up the unused ids with these notes, and return the transaction that has each id."""
+        """Reserve each payment id that is still unused by submitting a placeholder transaction with
+        the given note. Return the transaction that ended up using each id.
+        """
         asked_ms = self._wallet.now_ms()
         used = await self._before.among(list(notes))
         unused = {id_: note for id_, note in notes.items() if id_ not in used}
@@ -73,14 +78,20 @@ class Refusals:
         return found | await self._before.among(taken)
 
     async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, EarlierTransaction]:
-        """Like `record`, but look the ids up first and leave the used ones alone."""
+        """Record a rejection on the ledger for each payment id that is still unused. Return the
+        transaction that ended up using each id.
+
+        Unlike `record`, this looks the ids up first.
+        """
         asked_ms = self._wallet.now_ms()
         used = await self._before.among(list(refusals))
         unused = {id_: verdict for id_, verdict in refusals.items() if id_ not in used}
         return used | await self.record(unused, asked_ms)
 
     async def cancel(self, id_: bytes) -> EarlierTransaction:
-        """Stop a payment unless it has settled, and return the transaction that has its id."""
+        """Cancel a payment unless it has already settled, and return the ledger transaction that
+        determines its status.
+        """
         wallet = self._wallet
         earlier = (await self.refuse({id_: RECALLED}))[id_]
         if not earlier.verdict.is_held:

@@ -101,7 +101,9 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Booked:
-    """A report entry, with the history line and the account that it comes from."""
+    """An ISO 20022 report entry, with the account and the line of its payment history that the
+    entry was built from.
+    """
 
     line: Line
     own: Side
@@ -184,6 +186,8 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
 
 
 def _completed(told: Details, ledger: Details) -> Details:
-    """Fill in the accounts and banks that a message's details lack from the ledger's data."""
+    """Fill in missing accounts and banks in a message's payment details, using data from the
+    ledger.
+    """
     names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
     return replace(told, **{name: getattr(told, name) or getattr(ledger, name) for name in names})

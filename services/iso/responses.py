@@ -69,8 +69,8 @@ class GatewayResponses:
         """True if an error may have left stored responses unpublished."""
 
     async def begin(self) -> None:
-        """At startup, publish the stored responses that are still staged and delete unrecorded
-        files.
+        """Recover the output folder at startup: publish the response files that the database has
+        recorded, and delete any other files in the staging folder.
         """
         left = await self._show_staged()
         if self._folder is not None:
@@ -123,7 +123,11 @@ class GatewayResponses:
         await self._tell()
 
     async def _show_open(self, answers: Sequence[tuple[str, int]]) -> None:
-        """Publish interim responses, given as (id, message number), unless a final one exists."""
+        """Publish interim responses to the output folder, skipping messages that already have a
+        final response.
+
+        Each response is given as (response id, message number).
+        """
         if answers:
             ids = [id_ for id_, _ in answers]
             await self.repeat(sorted({number for _, number in answers}), set(ids))
@@ -156,8 +160,9 @@ class GatewayResponses:
         return bool(kept)
 
     async def repeat(self, numbers: Sequence[int], only: Collection[str] | None = None) -> None:
-        """Publish the existing responses to these messages again, or `only` those with certain
-        ids.
+        """Publish the existing responses to these messages again.
+
+        If `only` is given, only the responses with those ids are published.
         """
         for at in range(0, len(numbers), store.TOGETHER_MAX):
             found = await self.of(numbers[at : at + store.TOGETHER_MAX])

@@ -1,8 +1,9 @@
-"""Counts a return (pacs.004) and the SDK's refunds against the same payment.
+"""Ensures that ISO 20022 returns (pacs.004) and refunds made with the SDK together do not exceed
+the original payment's amount.
 
 The refunds of a payment use a numbered sequence of ids (`wallet.core.refund_ids`). A return has a
-separate id, so the gateway first reserves its amount with a marker under the next id of that
-sequence. The ledger allows one transaction per id, so either a concurrent refund sees the
+separate id, so the gateway first reserves its amount with a marker transaction under the next id of
+that sequence. The ledger allows one transaction per id, so either a concurrent refund sees the
 reservation or the gateway sees the refund. `wallet.payment_requests.gateway_returns` is the SDK's
 side.
 """
@@ -26,15 +27,17 @@ WRONG_AMOUNT: Final = "AM09"
 
 
 class Returns:
-    """Checks and reserves the amounts that one account returns."""
+    """Checks each payment return against the amount that has not been refunded yet, and reserves
+    its amount on the ledger.
+    """
 
     def __init__(self, wallet: Wallet, before: DuplicateCheck) -> None:
         self._wallet = wallet
         self._before = before
 
     async def reserve(self, id_: bytes, original: Booked, amount: Amount) -> Verdict | None:
-        """Reserve a return's amount. Return None if it may be paid, or the status that says why
-        not.
+        """Reserve the amount of a payment return against the original payment. Return None if it
+        may be paid, or otherwise a status that explains why not.
 
         The gateway can reserve only in its own account. For a payment to another account of the
         bank, it counts the refunds that the ledger has so far.

@@ -77,9 +77,11 @@ class DirectoryRouter:
         own: Agent | None = None,
         bank_codes: Mapping[str, str] | None = None,
     ) -> None:
-        """Set up routing for the bank with the participant id `bank` and the identifiers `own`.
+        """Set up payment routing for one bank.
 
         Args:
+            bank: The bank's participant id.
+            own: The identifiers of the bank in ISO 20022 messages.
             bank_codes: BICs by national bank code, for orders that have only IBANs.
         """
         self._books = books
@@ -154,8 +156,8 @@ class DirectoryRouter:
         return Target()
 
     def _unless_own(self, agent: Agent | None) -> Agent | None:
-        """Return `agent`, or None if it is this bank, which then pays the next bank in the
-        chain.
+        """Return the given bank (an ISO 20022 agent), or None if it is the gateway's own bank. In
+        that case the payment goes to the next bank in the chain.
         """
         return None if is_same_bank(agent, self._agent) else agent
 

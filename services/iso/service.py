@@ -234,7 +234,11 @@ def _writer(config: IsoConfig) -> Writer:
 
 
 def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Ledger:
-    """Create the ledger operations, raising `OperationalError` if a validity period is too long."""
+    """Create the components that check, sign and reject payments on the ledger.
+
+    Raises:
+        OperationalError: A configured validity period is longer than the network allows.
+    """
     validity_ms = wallet.terms.max_validity_ms
     valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
     if valid_for_ms > validity_ms:
@@ -262,7 +266,11 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
 async def _lease(
     config: IsoConfig, database: Database, wallet: Wallet
 ) -> AsyncIterator[tuple[int, bytes]]:
-    """Set the wallet's account, hold the store's lease, and yield the bank and the lease holder."""
+    """Hold an exclusive lease on the gateway's database while the context is open. Yield the bank's
+    id and the id of the lease holder.
+
+    This also determines the account that the gateway pays from, and sets it on the wallet.
+    """
     configured = AccountId(bytes.fromhex(config.account)) if config.account else None
     identity = await identify(wallet, configured, await database.read(store_ownership.owner))
     wallet.own_account = identity.account
@@ -279,7 +287,9 @@ async def _lease(
 
 
 def _notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
-    """Create the camt.054 notifier, or return None if `entries` disables it."""
+    """Create the component that writes debit and credit notifications (camt.054), or return None if
+    the configuration disables them.
+    """
     if config.entries == "none":
         return None
     accounts = frozenset({account}) if config.entries == "account" else None

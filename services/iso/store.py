@@ -104,7 +104,7 @@ def add(connection: Connection, file: int, new: Sequence[New], now_ms: int) -> N
 
 
 def release(connection: Connection, file: int, now_ms: int) -> int:
-    """Release the messages of a fully validated file for processing, and return their count."""
+    """Queue the messages of a fully validated file for processing, and return their count."""
     of_file = update(MESSAGES).where(*_checked(file))
     return connection.execute(of_file.values(state=State.RELEASED, due_ms=now_ms)).rowcount
 
@@ -129,8 +129,9 @@ def forget(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def due(connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()) -> list[Row]:
-    """Return up to `count` messages that are due for processing, oldest first, except those
-    `busy`.
+    """Return the oldest messages that are due for processing, skipping those already in progress.
+
+    `count` limits the result, and `busy` lists the numbers of the messages to skip.
     """
     wanted = select(*_COLUMNS).where(
         MESSAGES.c.due_ms <= now_ms, MESSAGES.c.number.not_in(list(busy))
@@ -154,9 +155,10 @@ def sign(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
 
 
 def unsign(connection: Connection, number: int, signed: bytes, now_ms: int) -> None:
-    """Discard signed bytes that can provably never settle, so that the payment is signed again.
+    """Discard a payment's signed transaction once it provably cannot settle, so that the payment is
+    signed again.
 
-    Does nothing if the payment has different bytes by now or is complete.
+    Does nothing if the payment has a different signed transaction by now or is complete.
     """
     still = MESSAGES.c.state == State.SIGNED, MESSAGES.c.signed == signed
     again = update(MESSAGES).where(MESSAGES.c.number == number, *still)
@@ -171,10 +173,11 @@ def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> Non
 
 
 def end(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
-    """Store final responses whose files are staged, complete their messages, and return the new
-    ones.
+    """Store final responses and mark their messages as complete. Return the responses that were
+    newly stored.
 
-    A message that is already complete gets no second response.
+    The response files must already be in the staging folder. A message that is already complete
+    gets no second response.
     """
     numbers = list({each.message for each in answers})
     open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
@@ -242,7 +245,9 @@ def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list
 
 
 def numbers_of(connection: Connection, file: int) -> list[int]:
-    """Return the numbers of an unreleased file's messages, in order."""
+    """Return, in order, the row numbers of the messages from a file that has not been queued for
+    processing yet.
+    """
     of_file = select(MESSAGES.c.number).where(*_checked(file))
     return list(connection.scalars(of_file.order_by(MESSAGES.c.number)))
 
@@ -259,8 +264,10 @@ def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
 
 
 def unanswered(connection: Connection, came_before_ms: int, after: int) -> list[Row]:
-    """Return the next open messages, after number `after`, that are old and have no response
-    yet.
+    """Return the next page of unfinished messages that arrived before a given time and have had no
+    response yet.
+
+    `after` is the last message number of the previous page.
     """
     answered = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
     numbers = select(MESSAGES.c.number).where(

@@ -1,7 +1,7 @@
-"""Binds a store to one gateway, so that two gateways never work on each other's messages.
+"""Assigns a database to one gateway, so that two gateways never process each other's messages.
 
-A store belongs permanently to the bank whose gateway first used it. Within that bank, one process
-at a time holds a lease on it. Functions take a connection first.
+A database belongs permanently to the bank whose gateway first used it. Within that bank, one
+process at a time holds a lease on it. Functions take a connection first.
 """
 
 from collections.abc import Collection
@@ -81,7 +81,9 @@ def release(connection: Connection, holder: bytes) -> None:
 def _check_earlier_payments(
     connection: Connection, identity: Identity, other_banks: Collection[bytes]
 ) -> None:
-    """Refuse a store from an earlier release if its signed payments are another gateway's."""
+    """Raise `OperationalError` if a database from an earlier software version contains payments
+    that another gateway signed.
+    """
     recent = select(MESSAGES.c.signed).where(MESSAGES.c.signed.is_not(None))
     recent = recent.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
     accounts = {decode(raw).account for raw in connection.scalars(recent)}

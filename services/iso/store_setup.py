@@ -10,7 +10,9 @@ from tallystick.services.personal_data.vault import Vault
 
 
 def prepare_store(connection: Connection, vault: Vault, genesis: Genesis) -> None:
-    """Create or migrate the tables, and bind the store to its key database."""
+    """Create or migrate the tables of the bank's database, and pair it with the separate database
+    that holds its encryption keys.
+    """
     initialize_books(connection, genesis)
     migrate(connection)
     bind(connection, vault)

@@ -72,8 +72,8 @@ def people_of(joined: bytes) -> tuple[PersonId, ...]:
 
 
 def _packed(message: Message) -> bytes:
-    """Return a message's plaintext. For a whole pain.001, this is only its id and hash, no
-    names.
+    """Serialize a message for encryption. For the summary of a whole pain.001 file, only its id and
+    hash are included, and no names.
     """
     kept = _Kept(
         message.name,
@@ -88,7 +88,9 @@ def _packed(message: Message) -> bytes:
 
 
 def content_from(name: str, packed: bytes, canonical: bytes) -> Content | None:
-    """Return a stored message's content from its packed form, or else its XML, or else None."""
+    """Decode a stored message's content, falling back to parsing its XML. Return None if neither
+    form is available.
+    """
     if packed:
         # Another release may have packed different fields, so fall back to the XML.
         with suppress(msgspec.ValidationError):

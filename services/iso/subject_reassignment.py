@@ -1,4 +1,5 @@
-"""Reassigns stored messages when one data subject is split into several.
+"""Reassigns stored messages to the right people when what was recorded as one person turns out to
+be several.
 
 Since format 2 of the key database, a message is encrypted under the key of the IBAN or account
 number that it names, so nothing changes. Older messages may be under the other person's key.
@@ -26,10 +27,11 @@ _UETR: Final = re.compile(r"UETR>([0-9a-f-]{36})<")
 def new_people(
     separation: Separation, messages: Mapping[K, tuple[Sequence[PersonId], bytes]]
 ) -> dict[K, tuple[PersonId, ...]]:
-    """Return the new data subjects of each message that must be reassigned.
+    """After one person's record is split into several people, return whom each affected message now
+    belongs to.
 
-    `messages` has the current data subjects and the canonical XML of each. A message that names no
-    account of the group, such as a recall, follows the payment with the same UETR.
+    `messages` has the current data subjects and the canonical XML of each. A message that names
+    none of these people's accounts, such as a recall, follows the payment with the same UETR.
     """
     texts = {key: document.decode() for key, (_, document) in messages.items()}
     named = {key: _named(separation, text) for key, text in texts.items()}

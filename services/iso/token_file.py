@@ -32,5 +32,5 @@ class TokenFile(AppToken):
         return self._token
 
     def refused(self, token: str) -> None:
-        """Read the file again before the next request."""
+        """Handle a rejected token: make the next request read the token file again."""
         self._read_s = float("-inf")

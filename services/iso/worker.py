@@ -195,10 +195,11 @@ class GatewayWorker:
             await self._refuse_conflicting(conflicting)
 
     async def _refuse_conflicting(self, conflicting: Sequence[Paid]) -> None:
-        """Reject messages that reuse a UETR, once the ledger can no longer pay them.
+        """Reject messages that reuse the UETR of a different payment. The rejection is sent only
+        once the ledger can no longer execute a payment with that UETR.
 
         That is the case when the first message with the UETR has used the id. Until then, a
-        restored store could mistake the rejected message for the first one.
+        restored database could mistake the rejected message for the first one.
         """
         parts = self._parts
         ids = {row.number: key_of(message) for row, message in conflicting}

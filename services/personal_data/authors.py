@@ -30,7 +30,9 @@ def conceal(vault: Vault, subject: str) -> str:
 
 
 def conceal_principal(vault: Vault, name: str) -> str:
-    """Return a principal's name, such as `token:anna`, with a pseudonym as its subject."""
+    """Replace the user name in an authenticated caller's name, such as `anna` in `token:anna`, with
+    a pseudonym.
+    """
     kind, subject = _PRINCIPAL.findall(name)[0]
     return str(kind) + conceal(vault, subject)
 
@@ -41,7 +43,9 @@ def is_concealed(author: str) -> bool:
 
 
 def reveal(vault: Vault | None, stored: Iterable[str]) -> dict[str, str]:
-    """Map each stored author to the name to display. Without a vault, pseudonyms stay."""
+    """Map each stored author pseudonym to the user name to display. If no vault of encryption keys
+    is given, the pseudonyms are returned unchanged.
+    """
     names = {author: author for author in stored}
     matches = [match for author in names if (match := _PSEUDONYM.fullmatch(author))]
     if vault is not None and matches:

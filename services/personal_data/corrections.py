@@ -1,4 +1,5 @@
-"""Determines from directory entries whether one data subject is in fact several people.
+"""Uses the payee directory to detect when identifiers that were attributed to one person in fact
+belong to several people.
 
 A current entry always joins its identifiers. An ended entry joins only those identifiers that no
 other entry attributes to a different name. So a customer keeps a former account or IBAN, and an
@@ -22,7 +23,8 @@ class Part:
 
 
 def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
-    """Split a group's identifiers into one part per person.
+    """Split the identifiers (such as IBANs and accounts) that were attributed to one person into
+    one set per actual person, according to the payee directory.
 
     The first part is that of the oldest entry. It also gets the identifiers that no entry names.
     """
@@ -45,14 +47,16 @@ def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
 
 
 def marks_in(entry: Entry, marks: Collection[str]) -> list[str]:
-    """Return those unique identifiers of an entry that are in `marks`, the primary one first."""
+    """Return a payee entry's unique identifiers, such as its IBAN, that are also in the given set.
+    The primary identifier comes first.
+    """
     own = unique_marks(entry.payee.marks)
     return [mark for mark in own if mark in marks]
 
 
 def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
-    """Return the entry's first identifier that belongs to a person with the entry's name, or
-    None.
+    """Find which person a payee entry belongs to. Return the entry's first identifier that is owned
+    by a person with the same name, or None.
     """
     name = name_mark(entry.payee.name)
     own = {mark for part in parts if name in part.names for mark in part.marks}
@@ -60,7 +64,9 @@ def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
 
 
 def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
-    """Return each name's aliases. The same IBAN and account under a new name counts as a rename."""
+    """Map each payee name to all names of the same person. Entries with the same IBAN and account
+    but different names are treated as one person who was renamed.
+    """
     aliases = {name: {name} for name in (name_mark(each.payee.name) for each in entries)}
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
@@ -72,5 +78,7 @@ def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[
 
 
 def _precedence(entry: Entry) -> tuple[bool, int]:
-    """Order current entries first, then ended ones by how long they were in force."""
+    """Return the sort key of a payee entry: current entries first, then removed or replaced ones,
+    longest-lived first.
+    """
     return (False, 0) if entry.ended_ms is None else (True, entry.added_ms - entry.ended_ms)

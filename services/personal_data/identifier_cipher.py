@@ -18,7 +18,9 @@ _TOKEN_BYTES: Final = 16
 
 
 class MarkCipher:
-    """The keys derived from one store secret."""
+    """Encrypts personal identifiers, such as names and IBANs, and computes keyed hashes for
+    searching them. Its keys are derived from a secret in the main database.
+    """
 
     def __init__(self, secret: bytes) -> None:
         def derive(label: bytes) -> bytes:

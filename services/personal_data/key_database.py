@@ -1,4 +1,5 @@
-"""The key database: a local SQLite file or a shared PostgreSQL database, separate from the store.
+"""The database of per-person encryption keys: a local SQLite file or a shared PostgreSQL database,
+separate from the main database (the store).
 
 Backups of the store contain no keys, so destroying a key here erases its records in all of them.
 This module also removes the remains of deleted keys from disk. `person_keys` assigns keys to data
@@ -71,7 +72,9 @@ class Keys(Protocol):
         ...
 
     def check_scrub(self) -> None:
-        """Raise `OperationalError` if a scrub is bound to fail."""
+        """Raise `OperationalError` if it is already clear that deleted keys cannot be purged from
+        the database's files.
+        """
         ...
 
     def copy_to(self, path: Path) -> None:
@@ -254,7 +257,9 @@ class PostgresKeys:
         return self._run(alone)
 
     def scrub(self) -> None:
-        """Rewrite the tables once no snapshot can see the deleted rows."""
+        """Purge deleted keys from disk by rewriting the tables, once no open transaction can still
+        see the deleted rows.
+        """
         self.check_scrub()
         tables, timeout_ms = KEYS.sorted_tables, int(BUSY_S * 1000)
         self._run(
@@ -313,7 +318,9 @@ class PostgresKeys:
 
 
 def store_secret(url: str, folder: Path) -> bytes | None:
-    """Read the store secret from the store at `url`. Return None if the store has none yet."""
+    """Read from the main database the secret that protects the identifiers in the key database.
+    Return None if no secret has been created yet.
+    """
     query = "SELECT name FROM people_keys_of"
     if not url.startswith("sqlite:///"):
 

@@ -57,7 +57,9 @@ def open_key_backup(path: Path, secret: bytes) -> Iterator[Connection]:
 
 
 def merge(keys: Keys, backup: Connection) -> None:
-    """Add to `keys` what only the backup has, in one transaction. Creates `keys` if necessary."""
+    """Copy the rows that exist only in a backup into the current key database, in one transaction.
+    The key database is created if necessary.
+    """
 
     def run(target: Connection) -> None:
         current = target.execute(select(BOOK)).one_or_none()

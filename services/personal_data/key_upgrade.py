@@ -1,4 +1,5 @@
-"""Creates the key database, migrates it from format 1, and pairs it with a store.
+"""Creates the database of encryption keys, migrates it from its first format, and pairs it with the
+main database (the store) whose records it protects.
 
 Format 1 kept identifiers, hold reasons and the store secret in plain text. Format 2 encrypts the
 first two and does not keep the third. Ids, keys and search secrets are the same in both formats, so
@@ -62,7 +63,8 @@ ALL_TABLES: Final = (*KEYS.sorted_tables, *_FORMAT_1.sorted_tables)
 
 
 def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
-    """Bring the key database to the current format and return the store secret.
+    """Migrate the key database to the current format, and return the secret that pairs it with the
+    main database (the store).
 
     Args:
         connection: A write transaction on a key database whose tables exist.
@@ -97,7 +99,9 @@ def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
 
 
 def belongs_to(connection: Connection, secret: bytes | None) -> bool:
-    """Return whether a key database of any format is paired with the store that has `secret`."""
+    """Return whether a key database, in any format, is paired with the main database that holds the
+    given secret.
+    """
     row = connection.execute(select(BOOK)).one_or_none()
     if row is None or secret is None:
         return False

@@ -83,7 +83,9 @@ Index("payee_marks_of", PAYEE_MARKS.c.payee)
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A payee in the directory, with the author and time of the change that added or ended it."""
+    """A payee in the directory, with who added it and when, and who later removed or replaced
+    it.
+    """
 
     id: bytes
     payee: Payee
@@ -106,7 +108,9 @@ class PayeeConflict:
 
 @dataclass(frozen=True, slots=True)
 class AddPayeesResult:
-    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
+    """The result of adding payees to a directory. If it lists any conflicts, nothing was
+    changed.
+    """
 
     added: int = 0
     known: int = 0
@@ -137,8 +141,8 @@ def account_for(
 
 
 def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | None:
-    """Return the identifier that `account_for` looks up, or None if the arguments name no
-    account.
+    """Return the normalized directory lookup key for an IBAN, a BIC with an account number, or a
+    BIC alone. Return None if there is neither an IBAN nor a BIC.
     """
     if iban:
         return iban_mark(iban)
@@ -150,8 +154,8 @@ def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | Non
 def accounts_for(
     connection: Connection, vault: Vault, bank: int, marks: Collection[str]
 ) -> dict[str, AccountId]:
-    """Return the ledger account of each identifier that matches exactly one in a bank's
-    directory.
+    """Look up identifiers, such as IBANs, in a bank's payee directory and return the ledger account
+    of each. Identifiers that match no account or several are omitted.
     """
     return {
         mark: entries[0].payee.account
@@ -293,8 +297,8 @@ def add(
 
 
 def remove(connection: Connection, bank: int, id_: bytes, author: str, now_ms: int) -> None:
-    """End a current entry of a bank's directory, or raise `Refused` (NOT_FOUND) if there is
-    none.
+    """Mark a payee in a bank's directory as removed, or raise `Refused` (NOT_FOUND) if there is no
+    such current entry.
     """
     mine = select(PAYEES.c.id).where(
         PAYEES.c.id == id_, PAYEES.c.owner == bank, PAYEES.c.ended_ms.is_(None)
@@ -316,7 +320,7 @@ def entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[
 
 
 def move(connection: Connection, vault: Vault, entry: Entry, person: PersonId) -> None:
-    """Re-encrypt an entry for another person, who then owns it."""
+    """Reassign a payee entry to another person, and re-encrypt it with that person's key."""
     row = connection.execute(select(PAYEES).where(PAYEES.c.id == entry.id)).one()
     if row.person != person:
         sealed = vault.seal([person], _PAYEE.encode(entry.payee), _purpose(row.owner, row.id))
@@ -354,8 +358,8 @@ _PAYEE: Final = _Payees()
 
 
 def _purpose(bank: int, id_: bytes = b"") -> str:
-    """Return the context that binds search tokens to a bank's directory and ciphertext to its
-    row.
+    """Return the domain separation string for a bank's payee directory. It binds search hashes to
+    that directory, and each ciphertext to its row.
     """
     return f"{KIND}/{bank}/{id_.hex()}"
 
@@ -446,7 +450,9 @@ def _end(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int)
 def mark(
     connection: Connection, vault: Vault, bank: int, payees: Iterable[tuple[bytes, Payee]]
 ) -> None:
-    """Write the search tokens of these entries, using the vault's newest secret."""
+    """Add payee entries to the search index, as keyed hashes of their identifiers under the newest
+    search secret.
+    """
     purpose = _purpose(bank)
     rows = [
         {"token": vault.tokens(mark, purpose)[0], "payee": id_}
@@ -457,6 +463,8 @@ def mark(
 
 
 def _person_marks(payee: Payee, shared: Collection[bytes]) -> tuple[str, ...]:
-    """Return the identifiers of a payee's data subject, omitting an account that several share."""
+    """Return the name and account identifiers that identify a payee as a person. A ledger account
+    that several payees share is omitted.
+    """
     account = () if payee.account in shared else (account_mark(payee.account),)
     return (name_mark(payee.name), *payee.own_marks, *account)

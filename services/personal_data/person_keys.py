@@ -1,8 +1,9 @@
-"""The tables of the key database, and the grouping of identifiers (marks) into people.
+"""Defines the tables that hold per-person encryption keys, and tracks which identifiers, such as
+IBANs, belong to the same person.
 
-Each unique identifier has its own id and its own random key. A person is a group of ids, formed
-when one record names several identifiers. Because no key is shared, a group that was formed by
-mistake can be split again. Names never join groups, since many people share a name.
+Each unique identifier (mark) has its own id and its own random key. A person is a group of ids,
+formed when one record names several identifiers. Because no key is shared, a group that was formed
+by mistake can be split again. Names never join groups, since many people share a name.
 """
 
 from collections import Counter
@@ -120,8 +121,10 @@ class _Owner(NamedTuple):
 def known(
     connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
 ) -> list[bytes | None]:
-    """Return the primary identifier's id for each set of identifiers, or None if any part is
-    new.
+    """Look up the person for each set of identifiers, such as a name and an IBAN. Return their id,
+    or None if the set is not yet fully recorded as one person.
+
+    The id is that of the set's primary identifier.
     """
     unique = [unique_marks(marks) for marks in each]
     owner = _owners(connection, cipher, {mark for own in unique for mark in own})
@@ -138,7 +141,9 @@ def known(
 
 
 def note(connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]) -> list[bytes]:
-    """Like `known`, but create missing ids and join the groups within each set."""
+    """Record that each set of identifiers belongs to one person, and return that person's id. Keys
+    are created for new identifiers, and existing people are merged as needed.
+    """
     unique = [unique_marks(marks) for marks in each]
     owner = _owners(connection, cipher, {mark for own in unique for mark in own})
     people: list[dict[str, Any]] = []
@@ -190,7 +195,7 @@ def name_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
 
 
 def found(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
-    """Return the groups that have this identifier. Several groups may share a name."""
+    """Return the ids of the people who have this identifier. A name can match several people."""
     token = cipher.token(mark)
     return sorted(
         {
@@ -206,7 +211,7 @@ def found(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
 
 
 def with_number(connection: Connection, cipher: MarkCipher, number: str) -> list[bytes]:
-    """Return the groups that have this account number at any bank."""
+    """Return the ids of the people who have this account number at any bank."""
     groups = select(PEOPLE.c.one).join(MARKS, PEOPLE.c.id == MARKS.c.person)
     return list(connection.scalars(groups.where(MARKS.c.number == cipher.token("/" + number))))
 
@@ -214,7 +219,10 @@ def with_number(connection: Connection, cipher: MarkCipher, number: str) -> list
 def marks_by_id(
     connection: Connection, cipher: MarkCipher, people: Iterable[bytes], table: Table = MARKS
 ) -> list[tuple[bytes, str]]:
-    """Return (id, identifier) for each row that these ids have in `MARKS` or `NAMES`."""
+    """Return the decrypted identifiers of these people as (person id, identifier) pairs.
+
+    `table` selects unique identifiers (`MARKS`) or names (`NAMES`).
+    """
     return [
         (row.person, cipher.decrypt(row.sealed))
         for some in batched(people)
@@ -223,7 +231,7 @@ def marks_by_id(
 
 
 def marks_of(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> list[str]:
-    """Return all identifiers of these ids, including names."""
+    """Return all identifiers of these people, including their names."""
     tables = (MARKS, NAMES)
     return sorted(
         {mark for table in tables for _, mark in marks_by_id(connection, cipher, people, table)}
@@ -231,13 +239,17 @@ def marks_of(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]
 
 
 def ids_of(connection: Connection, person: bytes) -> list[bytes]:
-    """Return all ids in the group of an id."""
+    """Return all ids that belong to the same person as this id. A person has one id for each unique
+    identifier, such as an IBAN.
+    """
     one = select(PEOPLE.c.one).where(PEOPLE.c.id == person).scalar_subquery()
     return sorted(connection.execute(select(PEOPLE.c.id).where(PEOPLE.c.one == one)).scalars())
 
 
 def keys_of(connection: Connection, people: Iterable[bytes]) -> dict[bytes, bytes]:
-    """Return the keys of those ids that have not been erased."""
+    """Return the encryption key for each of these person ids, omitting people who have been
+    erased.
+    """
     return {
         row.id: row.key
         for some in batched(people)
@@ -255,7 +267,7 @@ def batched(values: Iterable[T]) -> Iterator[list[T]]:
 
 
 def add_names(connection: Connection, cipher: MarkCipher, names: set[tuple[bytes, str]]) -> None:
-    """Store those (id, name mark) pairs that are not stored yet."""
+    """Store each (person id, normalized name) pair that is not stored yet."""
     missing = _missing_names(connection, cipher, names)
     _flush(connection, [name_row(cipher, mark, person) for person, mark in missing], NAMES)
 
@@ -273,7 +285,8 @@ def remove_names(
 def split_shared_keys(
     connection: Connection, cipher: MarkCipher, person: bytes
 ) -> dict[str, bytes]:
-    """Give each identifier of a group a separate id, and return the ids by identifier.
+    """Give each of a person's identifiers its own id and encryption key, and return the ids by
+    identifier.
 
     Only ids of format 1 have several identifiers. Such an id stays in the group, without any.
     """
@@ -296,7 +309,7 @@ def split_shared_keys(
 
 
 def regroup(connection: Connection, groups: Iterable[Collection[bytes]]) -> None:
-    """Regroup ids so that each of these sets is one person."""
+    """Record that each of these sets of ids belongs to one separate person."""
     for ids in filter(None, groups):
         connection.execute(update(PEOPLE).where(PEOPLE.c.id.in_(ids)).values(one=min(ids)))
 
@@ -317,8 +330,8 @@ def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[by
 
 
 def erase(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> int:
-    """Log and destroy these ids with their keys, identifiers and holds, and return the key
-    count.
+    """Delete the encryption keys, identifiers and legal holds of these people, and log the erasure.
+    Return the number of keys destroyed.
     """
     log_erasures(connection, cipher, people)
     destroyed = 0
@@ -334,7 +347,9 @@ def erase(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -
 
 
 def request_scrub(connection: Connection) -> None:
-    """Record that this transaction deletes something that must not remain in the files."""
+    """Record that the database files must be purged, because this transaction deletes data that
+    must not remain on disk.
+    """
     connection.execute(insert(SCRUBS_DUE), {"id": urandom(ID_BYTES)})
 
 

@@ -68,7 +68,9 @@ def horizon(connection: Connection) -> int:
 
 
 def blockers(connection: Connection, horizon: int) -> list[str]:
-    """Describe everything that keeps rows deleted before `horizon` in the server's files."""
+    """Describe each thing that prevents PostgreSQL from physically removing the rows that were
+    deleted before the given transaction id.
+    """
     return list(connection.scalars(_OLDER_THAN, {"horizon": horizon}))
 
 

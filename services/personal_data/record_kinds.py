@@ -47,7 +47,9 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Separation:
-    """A group of ids that is about to be split into several people."""
+    """The ids and identifiers that were attributed to one person and are about to be split among
+    several people.
+    """
 
     ids: frozenset[PersonId]
     owners: Mapping[str, PersonId]

@@ -55,7 +55,8 @@ _TOGETHER: Final = 500
 
 
 def bind(connection: Connection, vault: Vault) -> None:
-    """Pair the store with its key database, which is created on the store's first start.
+    """Pair the main database (the store) with the database that holds its encryption keys. The key
+    database is created on first start.
 
     Raises:
         OperationalError: The keys are missing or belong to another store, so the existing records
@@ -99,7 +100,9 @@ def relink(connection: Connection, kind: str, record: bytes, people: Iterable[Pe
 def count_shared(
     connection: Connection, people: Sequence[PersonId], others: Iterable[PersonId]
 ) -> int:
-    """Count the linked records, of all kinds, that are about both `people` and any of `others`."""
+    """Count the records that are about someone in the first group of people and also about someone
+    in the second.
+    """
     own, other = LINKS.alias("own"), LINKS.alias("other")
     pairs = (
         select(own.c.kind, own.c.record)
@@ -116,7 +119,9 @@ def count_shared(
 
 
 def log_erased(connection: Connection, people: Iterable[PersonId]) -> None:
-    """Delete the links of these ids and record that their records were erased."""
+    """Record that these people's data has been erased, and delete the links between them and their
+    records.
+    """
     for some in batched(set(people)):
         connection.execute(delete(LINKS).where(LINKS.c.person.in_(some)))
         connection.execute(delete(ERASED).where(ERASED.c.person.in_(some)))
@@ -124,5 +129,5 @@ def log_erased(connection: Connection, people: Iterable[PersonId]) -> None:
 
 
 def erased(connection: Connection) -> set[PersonId]:
-    """Return the ids whose records were erased from this store."""
+    """Return the ids of the people whose records were erased from this database."""
     return set(connection.scalars(select(ERASED.c.person)))

@@ -100,8 +100,10 @@ class Vault:
         clock_s: Callable[[], float] = time.monotonic,
         read_secret: Callable[[], bytes | None] = lambda: None,
     ) -> None:
-        """Set up the vault. `read_secret` fetches the store secret if it is needed before
-        `begin`.
+        """Set up the vault on a database of encryption keys.
+
+        `read_secret` fetches the secret from the main database if it is needed before `begin` is
+        called.
         """
         self.keys = keys
         self._clock_s = clock_s
@@ -111,7 +113,8 @@ class Vault:
         self._forgetting: threading.Timer | None = None
 
     def begin(self, secret: bytes | None = None) -> bytes:
-        """Create or migrate the key database, and return the store secret.
+        """Create or migrate the key database, and return the secret that pairs it with the main
+        database (the store).
 
         Args:
             secret: The secret that the store holds, or None for a new store.
@@ -128,7 +131,10 @@ class Vault:
 
     @property
     def mark_cipher(self) -> MarkCipher:
-        """The cipher of the identifiers. Do not first access it inside a key transaction."""
+        """The cipher that encrypts personal identifiers, such as names and IBANs.
+
+        The first access opens a transaction on the key database, so it must not happen inside one.
+        """
         if self._mark_cipher is None:
             unsaved = select(STORES.c.secret).where(STORES.c.secret.is_not(None))
             secret = self._read_secret() or self.keys.read(lambda keys: keys.scalar(unsaved))
@@ -141,7 +147,9 @@ class Vault:
         return self._mark_cipher
 
     def drop_store_secret(self) -> None:
-        """Remove the store secret from the key database. The store must have saved it durably."""
+        """Delete the key database's temporary copy of the secret that pairs it with the main
+        database. The main database must already have saved the secret durably.
+        """
         own = STORES.c.fingerprint == self.mark_cipher.fingerprint, STORES.c.secret.is_not(None)
 
         def drop(connection: Connection) -> None:
@@ -222,7 +230,9 @@ class Vault:
         return self.keys.read(read)
 
     def users(self, people: Collection[PersonId]) -> dict[bytes, str]:
-        """Return the token subject of each of these users who has not been erased."""
+        """Return the user name (the subject of their access token) for each of these person ids,
+        omitting users who have been erased.
+        """
         remembered = self._fresh().users
         found: dict[bytes, str] = {id_: remembered[id_] for id_ in people if id_ in remembered}
         if wanted := [id_ for id_ in people if id_ not in found]:
@@ -258,20 +268,28 @@ class Vault:
         return self.keys.read(read)
 
     def erase(self, person: PersonId) -> int:
-        """Destroy and scrub all keys and identifiers of a person, and return the number of keys."""
+        """Destroy all encryption keys and identifiers of a person, and purge them from disk. Return
+        the number of keys destroyed.
+        """
         destroyed = self.destroy(self.same(person)[0])
         self.scrub()
         return destroyed
 
     def destroy(self, ids: Sequence[PersonId]) -> int:
-        """Log and destroy exactly these ids. Return the number of keys; `scrub` must follow."""
+        """Destroy the encryption keys of exactly these ids, log the erasure, and return the number
+        of keys.
+
+        The caller must then call `scrub` to purge them from disk.
+        """
         cipher = self.mark_cipher
         destroyed = self.keys.write(lambda connection: persons.erase(connection, cipher, ids))
         self.forget()
         return destroyed
 
     def erased(self) -> dict[PersonId, tuple[str, ...]]:
-        """Return the erasure log: each erased id with the identifiers of its ledger accounts."""
+        """Return the erasure log, which maps the id of each erased person to their ledger
+        accounts.
+        """
         cipher = self.mark_cipher
         own = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
         rows = self.keys.read(lambda connection: connection.execute(own).all())
@@ -360,8 +378,9 @@ class Vault:
         )
 
     def renew_secrets(self) -> None:
-        """Add a new secret for search tokens. Earlier secrets remain until `drop_secrets` is
-        called.
+        """Add a new secret for the keyed hashes that make encrypted data searchable.
+
+        Earlier secrets remain until `drop_secrets` is called.
         """
         newest = select(func.max(SECRETS.c.number))
         self.keys.write(

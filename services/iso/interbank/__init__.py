@@ -1,1 +1,3 @@
-"""Delivers a payment's message, encrypted, to the payee's bank before the payment is ordered."""
+"""Delivers a payment's ISO 20022 message, encrypted, to the payee's bank before the payment is
+submitted to the ledger.
+"""

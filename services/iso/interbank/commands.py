@@ -66,7 +66,7 @@ class Settings(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class GatewayAdmin:
-    """Access to a gateway's files and its bank's store for the duration of one command."""
+    """Access to a gateway's files and its bank's database while one administration command runs."""
 
     settings: Settings
     config: BooksConfig
@@ -124,7 +124,9 @@ class GatewayAdmin:
         return [(card, _name(self.books.genesis, card.bank)) for card in found]
 
     async def prove(self, payment: str, out: Path) -> None:
-        """Write a proof of a payment's message to the file `out`."""
+        """Write a file with which a third party can verify which ISO 20022 message a settled
+        payment was for.
+        """
         await self._prepare_store()
         vault = open_vault(self.config, self.settings.books)
         try:
@@ -202,7 +204,9 @@ async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
 
 
 def _ids(payment: str) -> list[bytes]:
-    """Return the payment ids that an argument may refer to. Several payments can share a UETR."""
+    """Convert a command-line argument, either a payment id or a UETR, to the ledger ids that it may
+    refer to. Several payments can share a UETR.
+    """
     id_ = parse_id(payment)
     return payment_ids(payment.lower()) if _UETR.fullmatch(payment) else [id_]
 

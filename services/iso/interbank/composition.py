@@ -84,7 +84,10 @@ async def open_interbank(
     by: Writer,
     directory: Directory,
 ) -> AsyncIterator[InterbankComponents]:
-    """Create the interbank components for the bank `by`, and close them on exit.
+    """Create the components that exchange messages with other banks' gateways, and close them on
+    exit.
+
+    `by` identifies this bank in the messages.
 
     Raises:
         OperationalError: The gateway descriptor or its keys are missing.

@@ -52,7 +52,9 @@ class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class AnnouncedPayment(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The announcement of a payment that is about to be ordered, with its ISO 20022 message."""
+    """Advance notice to the payee's bank of a payment that is about to be submitted to the ledger,
+    with its ISO 20022 message.
+    """
 
     payment: IdBytes
     payer: Bytes20

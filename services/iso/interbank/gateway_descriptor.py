@@ -84,9 +84,10 @@ def card_from_bytes(data: bytes) -> Card:
 def check_card(
     card: Card, digester: Digester, keys: Collection[bytes], threshold: int, now_ms: int
 ) -> None:
-    """Raise `Refused` unless a descriptor is for this network and signed by `threshold` of `keys`.
+    """Raise `Refused` unless a gateway descriptor is for this network and has enough valid
+    signatures from its bank.
 
-    `keys` are the current keys of the bank's root account.
+    `keys` are the current keys of the bank's root account, and `threshold` is how many must sign.
     """
     if card.chain != digester.domain.chain:
         raise Refused(RejectReason.WRONG_CHAIN, "the gateway descriptor is for another network")
@@ -107,7 +108,7 @@ def check_card(
 
 
 def signers_of(card: Card, digester: Digester, keys: Collection[bytes]) -> set[bytes]:
-    """Return those of `keys` that have signed the descriptor."""
+    """Return which of the given public keys have signed the gateway descriptor."""
     digest = card_digest(digester, card)
     return {key for key in keys for each in card.signatures if verify_spend(key, digest, each)}
 

@@ -43,8 +43,10 @@ class Handovers:
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
     ) -> list[bytes | DeliveryFailure]:
-        """Send payment messages like `InterbankSender.hand_over`, but stop waiting if the gateway is
+        """Send payment messages to another bank's gateway, but stop waiting if that gateway is
         slow.
+
+        The results are as in `InterbankSender.hand_over`.
         """
         # A later attempt signs a later deadline, and the receiver must still keep the message then.
         extended = [replace(it, until_ms=it.until_ms + int(KEPT_S * 1_000)) for it in payments]
@@ -53,7 +55,11 @@ class Handovers:
     async def tell(
         self, bank: int, notices: Sequence[OutboundNotice]
     ) -> list[DeliveryFailure | None]:
-        """Send notices like `InterbankSender.tell`, but stop waiting if the gateway is slow."""
+        """Send messages about settled payments, such as recalls, to another bank's gateway, but
+        stop waiting if that gateway is slow.
+
+        The results are as in `InterbankSender.tell`.
+        """
         return await self._notices.run(bank, notices, partial(self._passing.tell, bank))
 
     async def close(self) -> None:
@@ -65,7 +71,11 @@ class Handovers:
 
 
 class _Calls(Generic[M, R]):
-    """The calls for one kind of message `M`, whose result is `R` or `DeliveryFailure`."""
+    """Tracks requests to other banks' gateways for one kind of message, including slow requests
+    that continue in the background.
+
+    `M` is the message type. The result of each message is an `R` or a `DeliveryFailure`.
+    """
 
     def __init__(self, wait_s: float, key_of: Callable[[M], Hashable]) -> None:
         self._wait_s = wait_s
@@ -82,7 +92,9 @@ class _Calls(Generic[M, R]):
         messages: Sequence[M],
         call: Callable[[Sequence[M]], Awaitable[list[R | DeliveryFailure]]],
     ) -> list[R | DeliveryFailure]:
-        """Return a result for each message, in order."""
+        """Send messages to a bank, wait for a limited time, and return a result for each message in
+        order. A message that is still unanswered gets a temporary failure.
+        """
         now_s = time.monotonic()
         self._results = {key: kept for key, kept in self._results.items() if kept[0] > now_s}
         keys = [(bank, self._key_of(message)) for message in messages]

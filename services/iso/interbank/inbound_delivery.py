@@ -42,7 +42,9 @@ log = structlog.get_logger("iso")
 
 
 class DeliveryFolder(Protocol):
-    """The folder from which the bank's payment hub collects messages. See `Folder`."""
+    """The folder from which the bank's payment hub collects messages. `AtomicFolder` implements
+    it.
+    """
 
     def stage(self, files: Mapping[str, bytes]) -> None: ...
     def publish(self, names: Sequence[str]) -> None: ...
@@ -50,7 +52,9 @@ class DeliveryFolder(Protocol):
 
 
 class SettledInboundPayment(NamedTuple):
-    """A settled payment that carries the commitment of a stored message."""
+    """A settled incoming payment, paired with the stored ISO 20022 message whose hash it
+    carries.
+    """
 
     row: Row
     place: Place
@@ -77,7 +81,10 @@ class InboundDelivery:
         dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
-        """Set up delivery. `by` identifies this bank in the headers of delivered messages."""
+        """Set up the delivery of incoming messages to the bank's payment hub.
+
+        `by` identifies this bank in the headers of delivered messages.
+        """
         self._books = books
         self._vault = vault
         self._folder = folder
@@ -169,7 +176,8 @@ class InboundDelivery:
 
 
 def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPayment) -> bool:
-    """Return whether a settled payment matches its announcement.
+    """Return whether a settled payment has the id, accounts, asset and amount that the sending bank
+    announced beforehand.
 
     The announcement was checked against the message when it was received.
     """
@@ -220,13 +228,17 @@ def _settled(look: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
 
 
 def _ready(connection: Connection) -> list[Key]:
-    """Return the keys of messages whose files were staged but may not have been published."""
+    """Return the keys of messages whose files were written to the staging folder but may not have
+    been moved to the output folder yet.
+    """
     staged = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(State.READY)
     return [store.key_from(key) for key in connection.scalars(select(PASSED.c.key).where(*staged))]
 
 
 def _notices(connection: Connection) -> list[Row]:
-    """Return the undelivered notices, which do not wait for a payment."""
+    """Return the undelivered non-payment messages, such as recalls. These can be delivered without
+    waiting for a payment to settle.
+    """
     waits = (
         PASSED.c.until_ms.is_not(None),
         PASSED.c.state == int(State.WAITS),

@@ -18,7 +18,9 @@ from tallystick.services.personal_data.vault import Vault
 
 
 def prove(look: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
-    """Return a message proof for the first of the 32-byte `ids` that has a message and has settled.
+    """Build a proof of which ISO 20022 message a settled payment was for.
+
+    `ids` are 32-byte candidate payment ids. The first that has a message and has settled is used.
 
     Raises:
         Refused: NOT_FOUND if there is no such payment.

@@ -1,4 +1,6 @@
-"""Lists, erases and reassigns the interbank messages of a data subject."""
+"""Handles personal data in stored interbank messages: lists or erases a person's messages, and
+reassigns messages that were attributed to the wrong person.
+"""
 
 from collections.abc import Iterator
 from typing import Final

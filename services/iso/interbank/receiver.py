@@ -89,7 +89,9 @@ class EnvelopeReceiver:
         self._turns = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
 
     async def handle(self, request: web.Request) -> web.Response:
-        """Read an envelope from an HTTP request, and respond with the result of `take`."""
+        """Handle an HTTP request that carries encrypted messages from another bank's gateway, and
+        respond with an acknowledgement or rejection for each.
+        """
         try:
             if (request.content_length or 0) > bounds.ENVELOPE_BYTES_MAX:
                 raise Refused(RejectReason.OVERSIZED, TOO_LARGE)
@@ -196,7 +198,8 @@ class EnvelopeReceiver:
 
 
 def _keep(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
-    """Insert the new rows, and return the stored row for every key.
+    """Insert the received messages that are not stored yet, and return the stored row of every
+    message.
 
     Existing rows take on the later deadline, because their payments may be submitted again.
     """

@@ -1,7 +1,8 @@
-"""Sends payment messages to the payee's bank, and returns the commitment each payment must carry.
+"""Sends each payment's ISO 20022 message to the payee's bank, and returns a hash commitment to the
+message that the ledger payment must include.
 
-    handed = Handed(payment, payer, payee, "EUR", 1250_75, until_ms, message)
-    roots = await passing.hand_over(bank, [handed])
+    outbound = OutboundPayment(payment, payer, payee, "EUR", 1250_75, until_ms, message)
+    roots = await sender.hand_over(bank, [outbound])
 
 A payment is submitted only with such a commitment (its root), which shows that the other bank has
 stored the message. Retrying is always safe, even after a crash, because the other bank returns the
@@ -113,8 +114,8 @@ class InterbankSender:
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
     ) -> list[bytes | DeliveryFailure]:
-        """Send any number of payment messages to a bank, and return a commitment or failure for
-        each.
+        """Send any number of payment messages to another bank. For each, return the hash commitment
+        to include in the ledger payment, or why delivery failed.
 
         The commitment goes into the transaction's `payload_root` (`request` in a Payment).
         """
@@ -152,8 +153,8 @@ class InterbankSender:
     async def _hand(
         self, bank: int, batch: Batch, said: dict[bytes, Content]
     ) -> dict[bytes, bytes | DeliveryFailure]:
-        """Send one batch, record the acknowledgements, and return each message's commitment or
-        failure.
+        """Send one batch of messages to another bank and store its acknowledgements. For each
+        message, return its hash commitment or why delivery failed.
         """
         ids = [*_sent(batch)]
         try:
@@ -256,8 +257,11 @@ def _sent(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:
 def _checked(
     batch: Batch, answer: Answer, own: Card, card: Card
 ) -> dict[bytes, bytes | DeliveryFailure]:
-    """Return each message's commitment or failure, raising `Refused` for an invalid
-    acknowledgement.
+    """Verify the other gateway's response, and return each message's hash commitment or why
+    delivery failed.
+
+    Raises:
+        Refused: An acknowledgement is invalid.
     """
     sent, ends = _sent(batch), dict[bytes, bytes | DeliveryFailure]()
     for refused in answer.not_taken:

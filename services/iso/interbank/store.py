@@ -150,7 +150,7 @@ def keep(connection: Connection, rows: Sequence[Row]) -> None:
 
 
 def renew(connection: Connection, rows: Sequence[Row]) -> None:
-    """Insert rows, replacing existing ones that have a different commitment.
+    """Insert interbank messages, replacing any stored copy that has a different hash commitment.
 
     The commitment changes if the other bank deleted the message and then received it again.
     """
@@ -218,14 +218,16 @@ def _opened(
 
 
 def extend(connection: Connection, rows: Sequence[Row]) -> None:
-    """Extend the deadlines of stored messages to those in `rows`, if these are later."""
+    """Extend the settlement deadline of each stored message if the given copy has a later one."""
     for row in rows:
         sooner = PASSED.c.key == row.key.raw, PASSED.c.until_ms < row.until_ms
         connection.execute(update(PASSED).where(*sooner).values(until_ms=row.until_ms))
 
 
 def ready(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that the files of these messages are staged."""
+    """Record that these messages have been written to the staging folder and are ready for
+    delivery.
+    """
     _set(connection, keys, state=int(State.READY))
 
 
@@ -235,7 +237,9 @@ def end(connection: Connection, keys: Sequence[Key]) -> None:
 
 
 def dispute(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that these messages do not match the payments that carry their commitments."""
+    """Mark these messages as disputed: the payment that settled differs from the one that the
+    message describes.
+    """
     _set(connection, keys, state=int(State.DISPUTED))
 
 
@@ -274,7 +278,11 @@ def delete_rows(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def _packed(new: New) -> bytes:
-    """Return a row's plaintext. A sent payment's content is stored with its instruction instead."""
+    """Serialize an interbank message for encryption.
+
+    The parsed content of an outgoing payment is omitted, because it is stored with the original
+    instruction.
+    """
     if isinstance(new.message, Notice):
         return msgpack.encode((_NOTICE.encode(new.message), b""))
     value = msgpack.encode(new.content) if new.key.side is Side.GOT else b""
