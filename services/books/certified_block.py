@@ -48,7 +48,10 @@ class VerifiedRange:
 
 
 def blocks_of(run: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
-    """Return the blocks of a verified range. Pass `links` if the block hashes are already known."""
+    """Convert a verified block range into individual `Block` objects.
+
+    Pass the block hashes as `links` if they are already known, to avoid computing them again.
+    """
     found = links or [link_of(block.header, block.result) for block in run.blocks]
     return tuple(
         [

@@ -23,7 +23,11 @@ _TEXT = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Place:
-    """The ledger position of one outcome. Index -1 sorts before the block's first outcome."""
+    """A position in the ledger: a block height and the index of a transaction outcome within that
+    block.
+
+    Index -1 sorts before the block's first outcome.
+    """
 
     height: int
     index: int

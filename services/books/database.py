@@ -113,16 +113,19 @@ class Database(Protocol):
     async def keep(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Run `work` like `write`, but return only once the transaction is durable.
+        """Run a function in one write transaction, and return only once the commit is durable on
+        disk.
 
-        Use this for user data, which cannot be recomputed. `work` may run several times if it
-        conflicts with a concurrent write.
+        Use this instead of `write` for user data, which cannot be recomputed. `work` may run
+        several times if it conflicts with a concurrent write.
         """
         ...
 
     async def sweep(self) -> None:
-        """Purge deleted plaintext left by earlier releases. Runs once, and is slow only for a large
-        file.
+        """Remove from the database files any remains of data that earlier releases stored
+        unencrypted.
+
+        This runs once, and is slow only for a large file.
         """
         ...
 

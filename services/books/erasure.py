@@ -103,7 +103,7 @@ async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) ->
 def count_protected(
     connection: Connection, vault: Vault, kinds: Sequence[Kind], subject: DataSubject
 ) -> int:
-    """Count the person's records that are shared with other people who are under a legal hold."""
+    """Count a person's records that also concern another person who is under a legal hold."""
     ids, marks = vault.all_held()
     held = DataSubject(
         tuple(each for each in ids if each not in subject.ids),
@@ -198,8 +198,8 @@ class ScrubFailed(OperationalError):
 def delete_records(
     connection: Connection, kinds: Sequence[Kind], subject: DataSubject
 ) -> dict[str, int]:
-    """Delete a person's records and log the erasure in the store. Return the count for each
-    kind.
+    """Delete a person's records from the books database and log the erasure there. Return the
+    number deleted for each record type.
     """
     gone = {kind.name: kind.erase(connection, subject) for kind in kinds}
     log_erased(connection, subject.ids)
@@ -209,9 +209,11 @@ def delete_records(
 async def destroy_keys(
     books: Books, kinds: Sequence[Kind], ids: Sequence[PersonId], wait_s: float
 ) -> int:
-    """Discard stored reports, rotate the search secret and destroy the keys of these people.
+    """Destroy the encryption keys of these people, so that their data can no longer be read. Return
+    the number of keys destroyed.
 
-    Returns the number of keys destroyed.
+    First discard the stored reports, which may name anyone, and rotate the secret that is used to
+    index encrypted records for search.
     """
     vault = books.keys
     if (anybody := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
@@ -225,7 +227,9 @@ async def destroy_keys(
 
 
 async def rebuild_tokens(books: Books, kinds: Sequence[Kind]) -> None:
-    """Rewrite all search tokens with the newest secret."""
+    """Recompute the search tokens (keyed hashes used to look up encrypted records) with the newest
+    secret.
+    """
     for kind in kinds:
         if kind.renew is not None:
             after: After | None = None

@@ -45,8 +45,8 @@ class FraudAlertView:
 
     @property
     def one_in(self) -> int:
-        """The rarity N, to two significant digits: one in N ordinary payments looks this
-        unusual.
+        """The fraud score expressed as "one in N ordinary payments looks this unusual". N is
+        rounded to two significant digits.
         """
         number = round(10 ** (self.score / POINTS_PER_TENFOLD))
         return int(round(number, 2 - len(str(number))))

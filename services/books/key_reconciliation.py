@@ -1,4 +1,8 @@
-"""Detects and repairs a store and a key database that are from different moments.
+"""Detects and repairs inconsistencies between the books database and the database of its encryption
+keys, such as after restoring only one of them from a backup.
+
+The table calls the books database "the store". Search tokens are the keyed hashes that are used to
+look up encrypted records.
 
 | state | detected by | repair |
 |---|---|---|
@@ -51,7 +55,7 @@ _log = structlog.get_logger("tallystick.books")
 
 @dataclass(frozen=True, slots=True)
 class KeyStoreDifferences:
-    """The inconsistencies between a store and its key database."""
+    """The inconsistencies between the books database and the database of its encryption keys."""
 
     unfinished: frozenset[PersonId]
     """Erased ids whose records or keys still exist."""
@@ -97,7 +101,9 @@ class RepairResult:
 
 
 async def prepare(books: Books) -> None:
-    """Create or migrate the tables of the store and of the key database, and pair the two."""
+    """Create or migrate the tables of the books database and of its encryption key database, and
+    record that the two belong together.
+    """
 
     def run(connection: Connection) -> None:
         initialize_books(connection, books.genesis)
@@ -112,7 +118,11 @@ async def prepare(books: Books) -> None:
 
 
 async def check_at_startup(books: Books) -> None:
-    """Rebuild stale search tokens and raise an alert for every other difference."""
+    """Check that the books database is consistent with its encryption keys.
+
+    Rebuild the search index of encrypted records if it is stale, and raise an alert for every other
+    inconsistency.
+    """
     for kind in SEARCHABLE:
         if kind.is_stale is not None and await books.database.keep(kind.is_stale, books.keys):
             _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
@@ -122,7 +132,11 @@ async def check_at_startup(books: Books) -> None:
 
 
 async def _check(books: Books) -> list[str]:
-    """Run any scrub that is due, update the alerts, and return the messages of open ones."""
+    """Compare the books database with its encryption keys, update the operator alerts, and return
+    the messages of the open alerts.
+
+    Also remove any remains of deleted keys from the key database's files.
+    """
     vault = books.keys
     messages = (await compare(books)).messages()
     try:
@@ -136,7 +150,9 @@ async def _check(books: Books) -> list[str]:
 
 
 async def compare(books: Books) -> KeyStoreDifferences:
-    """Compare the store with the key database. Safe while other processes write."""
+    """Return the inconsistencies between the books database and its encryption keys. This is safe
+    while other processes write.
+    """
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
@@ -163,10 +179,11 @@ async def repair(
     discard_unreadable: bool = False,
     wait_s: float = KEY_CACHE_S,
 ) -> RepairResult:
-    """Complete every logged erasure in both databases, and rebuild all search tokens.
+    """Finish any incomplete erasures of personal data in the books database and the key database,
+    and rebuild the search index of encrypted records.
 
     Args:
-        books: The store and its vault.
+        books: The books database and its vault.
         kinds: All kinds of records.
         discard_unreadable: Also delete the records whose keys are missing.
         wait_s: See `erasure.erase`; 0 if no service is running.
@@ -198,7 +215,9 @@ async def repair(
 
 
 def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
-    """Record erasures in the key database, so that the next `repair` carries them out."""
+    """Mark these people as erased in the key database, so that the next repair deletes their
+    records and keys.
+    """
     cipher = vault.mark_cipher
     vault.keys.write(lambda connection: person_keys.log_erasures(connection, cipher, ids))
 

@@ -63,7 +63,9 @@ def bank_of(viewer: Viewer) -> int:
 
 
 def has_gateway(look: ReadSnapshot, viewer: Viewer) -> bool:
-    """Return whether an ISO 20022 gateway takes accounts from the viewer's directory."""
+    """Return whether the caller's bank has an ISO 20022 gateway that looks up payee accounts in the
+    bank's directory.
+    """
     return _has_gateway(look.connection, bank_of(viewer))
 
 
@@ -72,7 +74,8 @@ def _has_gateway(connection: Connection, bank: int) -> bool:
 
 
 def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:
-    """Require the `gateway` scope if the bank's ISO 20022 gateway uses the directory.
+    """Reject a change to the payee directory if the bank's ISO 20022 gateway relies on the
+    directory and the caller's token lacks the `gateway` scope.
 
     The gateway pays without a review of the payee, so a change can redirect the bank's money.
     """

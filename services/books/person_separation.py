@@ -1,4 +1,5 @@
-"""Separates data subjects who were merged because of an incorrect payee directory entry.
+"""Separates the personal data of two people who were recorded as one because of an incorrect payee
+directory entry.
 
 Every step is idempotent and the group is split last, so the next run completes an interrupted
 separation. The `personal_data` package decides which identifiers belong to whom.
@@ -27,8 +28,8 @@ correction.
 
 
 async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonId) -> bool:
-    """Split a wrongly merged person according to directory corrections. Return whether anything
-    changed.
+    """Separate people who were wrongly recorded as one person, if corrections to the payee
+    directory show that they differ. Return whether anything changed.
     """
     subject, entries = await _read(books, person)
     if len({name_mark(each.payee.name) for each in entries}) <= 1:
@@ -44,7 +45,9 @@ async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonI
 async def separate(
     books: Books, kinds: Sequence[Kind], person: PersonId, leaving: Collection[str]
 ) -> None:
-    """Move the identifiers in `leaving` from a person to a new, separate person.
+    """Move some of a person's identifiers, such as accounts or IBANs, to a new and separate person.
+
+    `leaving` lists the identifiers to move.
 
     Raises:
         OperationalError: No identifier would remain, or an active entry links the two people.
@@ -89,7 +92,9 @@ def _homes(
     entries: Sequence[Entry],
     parts: Sequence[Part],
 ) -> dict[Entry, str]:
-    """Map each directory entry to an identifier of the person who owns it."""
+    """Decide which person each payee directory entry belongs to after a separation. Map each entry
+    to one of that person's identifiers.
+    """
     return {
         entry: home_of(entry, parts) or _corrected_to(connection, vault, entry) or own[0]
         for entry in entries
@@ -98,8 +103,10 @@ def _homes(
 
 
 def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | None:
-    """Return the primary identifier of the entry that corrects this one, if there is exactly
-    one.
+    """Find the payee directory entry that was added to correct this one, and return the main
+    identifier of its payee.
+
+    Return None unless there is exactly one such entry.
     """
     if entry.ended_ms is None:
         return None

@@ -1,4 +1,6 @@
-"""Personal data in payment references, notes and webhooks: export, erasure and token rotation."""
+"""Exports and erases the personal data in payment references, notes and webhooks. Also rebuilds
+their search index when its secret is rotated.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
@@ -116,7 +118,8 @@ def _erase_notes(connection: Connection, subject: DataSubject) -> int:
 
 
 def _webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
-    """Return the webhooks that the person created or that cover only their account.
+    """Return the webhooks that a person created, and those that subscribe to one of that person's
+    accounts alone.
 
     The table is small, so it is scanned in full.
     """
@@ -161,7 +164,7 @@ def _next(
 
 
 def _own(table: Table, subject: DataSubject) -> ColumnElement[bool]:
-    """Return a condition that matches a person's rows by account.
+    """Return a SQL condition that selects the rows concerning a person's accounts.
 
     If the person's identifiers are lost, it matches by person id, which requires a full scan.
     """

@@ -89,9 +89,11 @@ class Books:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """Run `work(look, …)` on a snapshot of the latest indexed state.
+        """Run a query function on a consistent snapshot of the latest indexed state, and return its
+        result.
 
-        Raises `Refused(NOT_READY)` if nothing has been indexed yet.
+        `work` receives the snapshot as its first argument. Raises `Refused(NOT_READY)` if nothing
+        has been indexed yet.
         """
 
         def run(connection: Connection) -> T:
@@ -100,7 +102,8 @@ class Books:
         return await self.database.read(run)
 
     async def ask_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
-        """Run `work` like `ask`, but also accept tables in an earlier release's format.
+        """Run a query function on a database snapshot, even if the tables still have an earlier
+        release's schema.
 
         `work` may read only what all formats share: blocks, names and the bytes of governance
         changes.

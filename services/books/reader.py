@@ -1,5 +1,5 @@
-"""Shared code for the services that follow the books database: the relay, the fraud service and the
-gateway's camt.054 notifier.
+"""Shared code for the services that read new payments from the books database: the Kafka relay, the
+fraud service and the ISO 20022 gateway's camt.054 notifier.
 
 Each keeps its own checkpoint, because their delivery guarantees differ.
 """
@@ -40,10 +40,12 @@ async def retry(
     delay_s: float,
     ending: asyncio.Event | None = None,
 ) -> T | None:
-    """Call `attempt` until it succeeds and return its result, or return None once `ending` is set.
+    """Retry an operation until it succeeds, and return its result. Return None if shutdown is
+    requested first.
 
-    After an `OperationalError` or `Refused`, call `blocked` with the reason and wait `delay_s`.
-    `WrongNetwork` is raised instead, because only the operator can resolve it.
+    `ending` signals shutdown. After an `OperationalError` or `Refused`, call `blocked` with the
+    reason and wait `delay_s`. `WrongNetwork` is raised instead, because only the operator can
+    resolve it.
     """
     ending = ending or asyncio.Event()
     while not ending.is_set():

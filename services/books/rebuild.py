@@ -51,7 +51,9 @@ async def rebuild_if_outdated(
 async def rebuild(
     database: Database, genesis: Genesis, progress: Progress, left_s: float = READER_GRACE_S
 ) -> None:
-    """Fill a new table generation, switch to it, and drop the old one."""
+    """Build a new set of ledger-derived tables from the stored blocks, switch to it, and drop the
+    old set.
+    """
     # Use `keep` so that the reads in between go to the primary, since a replica may lag.
     number = await database.keep(_begin, genesis)
     writer = BlockWriter(number)
@@ -69,8 +71,8 @@ async def rebuild(
 
 
 def _begin(connection: Connection, genesis: Genesis) -> int:
-    """Return the number of the generation to fill, resuming an interrupted rebuild if there is
-    one.
+    """Create a new set of tables to rebuild into, or reuse the set from an interrupted rebuild.
+    Return its generation number.
     """
     numbers = select(GENERATIONS.c.number)
     for left in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
@@ -84,8 +86,9 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
 
 
 def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[Block]:
-    """Return the next blocks that the new generation needs, until they contain `enough`
-    payments.
+    """Return the next batch of stored blocks to index into the tables that are being rebuilt.
+
+    The batch grows until it contains `enough` payments or no stored blocks remain.
     """
     its = select(GENERATIONS.c.height).where(GENERATIONS.c.number == number)
     first = height = int(connection.execute(its).scalar_one()) + 1
@@ -109,8 +112,8 @@ def _target_height(connection: Connection) -> int:
 
 
 def _switch_generation(connection: Connection, writer: BlockWriter, number: int) -> bool:
-    """Write the remaining blocks and make the new generation current. Return False if too many
-    remain.
+    """Index the last remaining blocks into the rebuilt tables, and make them the current tables.
+    Return False, without switching, if too many blocks remain.
 
     The follower is blocked during the switch and then continues in the new generation.
     """
@@ -131,14 +134,16 @@ def _switch_generation(connection: Connection, writer: BlockWriter, number: int)
 
 
 def _old(connection: Connection) -> Sequence[int]:
-    """Return the numbers of the superseded table generations."""
+    """Return the generation numbers of the table sets that a rebuild has replaced."""
     return connection.scalars(
         select(GENERATIONS.c.number).where(GENERATIONS.c.state == "old")
     ).all()
 
 
 def _drop(connection: Connection, number: int) -> None:
-    """Drop a generation's tables by name suffix, because another release may have created different
+    """Drop one set of ledger-derived tables (a generation).
+
+    The tables are found by their name suffix, because another release may have created different
     ones.
     """
     for name in inspect(connection).get_table_names():

@@ -32,7 +32,9 @@ _LEVEL_1: Final = (
 
 
 def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
-    """Return whether the viewer may have the payment's full receipt, regardless of its contents."""
+    """Return whether the caller's relationship to a payment entitles them to its unredacted
+    receipt. The receipt's contents are not examined.
+    """
     payer, payee = payment.payer, payment.payee
     paid = (None, None) if payee is None else (payee.account, payee.participant)
     return PaymentDetail.RECEIPT in _seen(
@@ -73,7 +75,8 @@ def redacted(look: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> Receipt | 
 
 
 def _seen(side: ViewerSide, kind: int) -> frozenset[PaymentDetail]:
-    """Return what one side may see of a transaction of this kind.
+    """Return the transaction details that a party, such as the payer or the payee's bank, may see
+    for this transaction type.
 
     An attestation, such as a fraud score, can concern any bank's payment, so the bank that hosts
     the attestation service's account does not get its receipt.

@@ -27,7 +27,9 @@ Column = Any
 
 
 def make_views(connection: Connection, tables: Tables) -> None:
-    """Point the SQL views at this table generation, within the current transaction."""
+    """Create or replace the analysts' SQL views so that they read from the given tables. This runs
+    in the caller's transaction.
+    """
     dialect = connection.dialect
     views = {
         name: str(

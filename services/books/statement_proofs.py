@@ -114,7 +114,9 @@ def _belongs(line: Line) -> bool:
 def _records(
     look: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> list[ProvenRecord]:
-    """Return the smallest set of stored account proofs that spans these blocks."""
+    """Select the fewest stored account state proofs that a verifiable statement needs to cover a
+    range of blocks.
+    """
     require_readable_account(look, viewer, account)
     if viewer.is_customer:
         raise Refused(

@@ -109,7 +109,9 @@ ALARMS: Final = Table(
 
 @dataclass(frozen=True, slots=True)
 class Tables:
-    """The tables of one generation."""
+    """One complete set of the tables that are derived from the ledger. Each set is called a
+    generation, and a rebuild creates a new one.
+    """
 
     generation: int
     metadata: MetaData
@@ -181,7 +183,9 @@ class Tables:
 
 
 def tables_of(generation: int) -> Tables:
-    """Return the table definitions of a generation. The tables do not have to exist."""
+    """Return the definitions of the ledger-derived tables for a generation number, which is the
+    suffix of their names. The tables do not have to exist.
+    """
     metadata = MetaData()
 
     blocks = Table(
@@ -260,8 +264,9 @@ def _names(metadata: MetaData, generation: int) -> tuple[Table, ...]:
 
 
 def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
-    """Define the payments and entries tables. Partial indexes cost nothing for rows that do not
-    match.
+    """Define the table of payments and the table of per-account history entries.
+
+    Their partial indexes cost nothing for rows that do not match.
     """
     payments = Table(
         f"payments_{generation}",
@@ -412,5 +417,7 @@ def id_end(id_: bytes) -> int:
 
 
 def id_ends(ids: Sequence[bytes]) -> tuple[int, ...]:
-    """Return `id_end` for each of these 32-byte ids."""
+    """Return the last 8 bytes of each 32-byte id as a signed integer, the form in which ids are
+    indexed.
+    """
     return unpack(f">{4 * len(ids)}q", b"".join(ids))[3::4]

@@ -16,7 +16,9 @@ from tallystick.network.wire.transactions.codec import KIND_NAMES
 
 
 class UnknownStatus(IntEnum):
-    """The status of an unknown entry. The ledger never uses this number."""
+    """A placeholder status for an entry that a later release wrote and this release cannot
+    interpret. Its value never occurs on the ledger.
+    """
 
     UNKNOWN = 0
 
@@ -41,7 +43,9 @@ def status_of(kind: int, status: int, cause: int) -> EntryStatus:
 
 
 def is_known(payments: Table) -> ColumnElement[bool]:
-    """Return the SQL condition that selects the rows for which `status_of` is not `UNKNOWN`."""
+    """Return a SQL condition that selects the payment rows whose type, status and cause this
+    release recognizes.
+    """
     return and_(
         payments.c.kind.in_(sorted(KIND_NAMES)),
         payments.c.status.in_(sorted(_STATUSES)),
@@ -50,7 +54,9 @@ def is_known(payments: Table) -> ColumnElement[bool]:
 
 
 def known_findings(encoded: bytes) -> tuple[Finding, ...]:
-    """Decode the column `findings`, without findings of unknown rules, decisions or shapes."""
+    """Decode a payment's stored AML findings, skipping any whose rule, decision or format this
+    release does not recognize.
+    """
     try:
         return _decode_findings(encoded)
     except msgspec.ValidationError:

@@ -101,7 +101,7 @@ class Viewer:
 
     @property
     def bank(self) -> int | None:
-        """The bank whose accounts the viewer may all read, or None."""
+        """The viewer's bank, if the viewer may read all of that bank's accounts. Otherwise None."""
         return None if self.accounts else self.participant
 
     @property
@@ -117,8 +117,9 @@ class Viewer:
     def side(
         self, payer: bytes, payer_bank: int | None, payee: bytes | None, payee_bank: int | None
     ) -> ViewerSide:
-        """Return the viewer's relationship to a payment. A bank argument is None for an unknown
-        account.
+        """Return the viewer's relationship to a payment, such as payer, payee's bank or supervisor.
+
+        `payer_bank` or `payee_bank` is None if that account is unknown.
         """
         if self.everything:
             return ViewerSide.SUPERVISOR

@@ -66,8 +66,11 @@ class BlockWatcher:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """Run `work(look, …)` on a snapshot that includes block `least`. Raise `Refused(NOT_READY)`
-        if that block is not indexed within `WAIT_S`.
+        """Wait until a given block is indexed, then run a query function on a database snapshot and
+        return its result.
+
+        `least` is the height of that block. Raises `Refused(NOT_READY)` if it is not indexed within
+        `WAIT_S`.
         """
 
         def run(look: ReadSnapshot) -> tuple[T] | None:
@@ -90,8 +93,9 @@ class BlockWatcher:
 
     @contextmanager
     def wait(self, concerned: Callable[[frozenset[bytes]], bool], level: int) -> Iterator[Waiter]:
-        """Register a waiter for the duration of the `with` block. Its `news` is set when there may
-        be new events above `level`.
+        """Register a request to be woken by new blocks, for the duration of the `with` block.
+
+        The waiter's `news` event is set when blocks above height `level` may contain events for it.
         """
         waiting = Waiter(concerned, level)
         if self.height > level:
@@ -111,7 +115,7 @@ class BlockWatcher:
             await asyncio.wait([self._looking])
 
     async def _look(self) -> None:
-        """Poll the height for as long as any request is waiting."""
+        """Poll the database for newly indexed blocks for as long as any request is waiting."""
         try:
             while self._waiting:
                 try:
@@ -125,8 +129,8 @@ class BlockWatcher:
             self._looking = None
 
     def _tell(self, height: int, accounts: frozenset[bytes] | None) -> None:
-        """Wake the requests that the new blocks affect, and advance the others to the new
-        height.
+        """Wake the waiting requests that the new blocks affect. Mark the other requests as up to
+        date, without waking them.
         """
         before, self.height = self.height, max(height, self.height)
         if self.height == before:
@@ -139,8 +143,9 @@ class BlockWatcher:
 
 
 def _since(look: ReadSnapshot, height: int) -> tuple[int, frozenset[bytes] | None]:
-    """Return the latest height and the accounts that blocks after `height` affected, or None for
-    the accounts if they are unknown.
+    """Return the latest block height and the accounts with activity since a given height.
+
+    The accounts are None if they are unknown.
     """
     now = look.as_of.height
     if height < 0 or now <= height:

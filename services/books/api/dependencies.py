@@ -60,8 +60,8 @@ async def ask(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """Run `work(look, …)` on a database snapshot that includes the request's `min_height`, and
-    return the result.
+    """Run a query function on a database snapshot and return its result. If the client requires a
+    minimum block height (`min_height`), first wait until that block is indexed.
     """
     parts, least = request.app[BOOKS], min_height(request)
     with unknown_while_behind(parts, least):
@@ -70,10 +70,10 @@ async def ask(
 
 @contextmanager
 def unknown_while_behind(parts: BooksDependencies, least: int) -> Iterator[None]:
-    """Turn `UnknownAccount` into the retryable NOT_READY while the books service is behind.
+    """Report an unknown account as a retryable error (NOT_READY) while indexing lags behind the
+    ledger, because a block that is not indexed yet may have opened the account.
 
-    It is behind if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`. A block
-    that it has not indexed may have opened the account.
+    The service lags if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`.
     """
     try:
         yield

@@ -24,8 +24,10 @@ PRIVATE: Final = "private, no-cache"
 def etag_response(
     request: web.Request, model: BaseModel | Mapping[str, Any], as_of: AsOf
 ) -> web.Response:
-    """Return `model` as a JSON response with `as_of` appended, or a 304 if the client's ETag
-    matches. A mapping must not already contain `as_of`.
+    """Return a JSON response with an ETag, or a 304 if the client already has the same result.
+
+    The body is `model` plus an `as_of` field, which names the latest block that it reflects. A
+    mapping must not already contain `as_of`.
     """
     if isinstance(model, BaseModel):
         text = model.model_dump_json(exclude={"as_of"})

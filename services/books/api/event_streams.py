@@ -167,8 +167,11 @@ def _abort(request: web.Request) -> None:
 
 
 def _begin(look: ReadSnapshot, about: StreamSubscription, after: Place | None, least: int) -> Place:
-    """Return the position after which the stream starts: `after` if given, otherwise the end of the
-    latest block or of block `least`, whichever is later.
+    """Return the ledger position after which an event stream starts. A client without a resume
+    cursor gets only new events.
+
+    The position is `after` if given, and otherwise the end of the latest block or of block `least`,
+    whichever is later.
 
     Raise `Refused` if the client may not see the account. If this server is behind the client, it
     may not know the account yet, so the stream reports that error later.
@@ -243,10 +246,12 @@ class _Subscriber:
         return time.monotonic() + max(_EXPIRED_S, min(self.streams.quiet_s, left_s))
 
     def _position(self) -> bytes:
-        """Encode a `position` event whose id is the current position.
+        """Encode a server-sent event that tells the client its current ledger position, from which
+        it can resume after a reconnect.
 
-        It has an empty data line, because clients such as npm's `eventsource` ignore the id
-        otherwise. Older wallets treat the event as a heartbeat.
+        The event's type is `position`, and its id is the position. It has an empty data line,
+        because clients such as npm's `eventsource` ignore the id otherwise. Older wallets treat the
+        event as a heartbeat.
         """
         return f"event: position\nid: {self.place}\ndata\n\n".encode()
 

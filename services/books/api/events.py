@@ -1,5 +1,5 @@
-"""Reads the events for streams and webhooks: one per side of each payment, in ledger order, from
-any position.
+"""Reads payment events for streams and webhooks, in ledger order, starting at any position. The
+payer's and the payee's side of a payment are separate events.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,6 @@
-"""HTTP handler that lists held payments and ended holds, for reviewers and their tools."""
+"""HTTP handler that lists the payments that are or were held for manual review, for reviewers and
+their tools.
+"""
 
 from aiohttp import web
 
@@ -24,8 +26,10 @@ _PERIOD = frozenset({"since", "until"})
 
 
 async def cases(request: web.Request) -> web.Response:
-    """Return the currently held payments, the holds that ended between `since` and `until`, or the
-    single case for `digest`.
+    """Return the payments that are currently held for manual review.
+
+    With the `since` and `until` parameters, return the holds that ended in that period instead.
+    With `digest`, return only the payment with that transaction digest.
     """
     query = query_of(request, _PERIOD | {MIN_HEIGHT, "digest", "after", "limit"})
     zone = request.app[BOOKS].zone

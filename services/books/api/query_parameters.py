@@ -87,8 +87,9 @@ def parse_search_query(query: Mapping[str, str], zone: ZoneInfo) -> PaymentQuery
 
 
 def heights_from(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
-    """Return the first and last height of the requested statement period. If it contains no block,
-    the last is one less than the first.
+    """Return the first and last block heights of the requested statement period.
+
+    If the period contains no block, the range is empty: the last height is one less than the first.
     """
     ways = [
         names

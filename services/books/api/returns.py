@@ -1,4 +1,6 @@
-"""Schema, route and handler for the returned amount of an incoming payment."""
+"""API endpoint that reports how much of an incoming payment the payee's bank has sent back to the
+payer.
+"""
 
 from typing import Final
 

@@ -30,8 +30,8 @@ from tallystick.services.books.view_models import AsOf
 
 
 def new_proof_limiter() -> ConcurrencyLimit:
-    """Create the limiter for the number of statements with proofs that a server generates
-    concurrently.
+    """Create the concurrency limit for generating account statements that include cryptographic
+    proofs.
     """
     again = "Try again when one has finished."
     most = bounds.PROVEN_STATEMENTS_MAX
@@ -78,8 +78,9 @@ def _heights(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -> tu
 
 
 async def keep_proofs(request: web.Request) -> web.Response:
-    """Start storing proofs for an account. If the query specifies a past period, also queue proof
-    generation for it.
+    """Start storing state proofs for an account, so that its statements can be verified offline.
+
+    If the query specifies a past period, also queue proof generation for that period.
     """
     parts = request.app[BOOKS]
     account = path_bytes(request, "account", 20)

@@ -408,7 +408,10 @@ async def _keep(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
-    """Run `work(connection, vault, …)` in a write transaction that is durable when this returns."""
+    """Run a function in a database write transaction, and return once the commit is durable.
+
+    `work` receives the connection and the vault that encrypts personal data.
+    """
     books = request.app[BOOKS].books
     return await books.database.keep(work, books.keys, *args, **kwargs)
 

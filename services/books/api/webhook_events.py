@@ -31,11 +31,15 @@ class LedgerEvents:
         self._books = books
 
     async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
-        """Return the webhook's next page of events and the position reached; see `Events.after`."""
+        """Return a webhook's next page of events, and the ledger position up to which that page is
+        complete.
+        """
         return await self._books.ask(_after, webhook, most)
 
     async def at(self, webhook: Webhook, position: int, side: int) -> Event | None:
-        """Return the event for one side of the payment at `position`, or None; see `Events.at`."""
+        """Reload a single payment event to retry its delivery. Return None if the webhook's owner
+        may no longer see it.
+        """
         return await self._books.ask(_at, webhook, position, side)
 
 
@@ -56,8 +60,10 @@ def _at(look: ReadSnapshot, webhook: Webhook, position: int, side: int) -> Event
 
 
 def _events(lines: Sequence[Line]) -> list[Event]:
-    """Convert history entries to webhook events, numbering the sides of each payment. A viewer who
-    sees both sides gets two events.
+    """Convert account history entries to webhook events.
+
+    A subscriber who sees both the payer's and the payee's side of a payment gets two events,
+    numbered 0 and 1.
     """
     found: list[Event] = []
     for line in lines:

@@ -1,1 +1,3 @@
-"""Backup and restore of the store together with its key database."""
+"""Backup and restore of the books database and of the key database, which holds the encryption keys
+for personal data.
+"""

@@ -1,7 +1,8 @@
-"""Creates a backup of the store and the key database while the services keep running.
+"""Backs up the books database and its encryption keys while the services keep running.
 
-The store is copied first. Keys are created before the records that they encrypt, so the later copy
-of the keys opens everything in the store's copy, except what was erased in between.
+The books database (the store) is copied first. Keys are created before the records that they
+encrypt, so the later copy of the keys decrypts everything in the store's copy, except what was
+erased in between.
 """
 
 import shutil
@@ -85,8 +86,10 @@ def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | No
 
 
 def identity_of(connection: Connection) -> tuple[bytes | None, bytes | None]:
-    """Return a store's genesis hash and store secret. Either is None if the store does not have
-    it.
+    """Return the two values that identify a books database: the network's genesis hash, and the
+    random secret that pairs the database with its encryption keys.
+
+    Either is None if the database does not have it.
     """
     tables = inspect(connection).get_table_names()
     network, secret = (

@@ -1,7 +1,7 @@
-"""Copies and replaces a store in PostgreSQL, with `pg_dump`, `pg_restore` and `psql`.
+"""Backs up and restores a PostgreSQL books database, with `pg_dump`, `pg_restore` and `psql`.
 
-The copy has all tables and views of the store's schema except those of the key database. A restore
-is one transaction, which is committed only after `pg_restore` has succeeded.
+The copy has all tables and views of the database's schema except those of the key database. A
+restore is one transaction, which is committed only after `pg_restore` has succeeded.
 """
 
 import os
@@ -55,7 +55,7 @@ _DROPS: Final = text(
 
 
 class PostgresStore:
-    """Backs up and restores a store in PostgreSQL. Implements `Store`."""
+    """Backs up and restores a PostgreSQL books database. Implements `Store`."""
 
     engine: Final[Engine] = "postgresql"
 

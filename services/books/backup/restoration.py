@@ -1,8 +1,9 @@
-"""Restores the store and the key database from a backup, and repeats later erasures.
+"""Restores the books database and its encryption keys from a backup. Personal data that was erased
+after the backup is erased again.
 
 1. Verify the backup, and check that no service is running.
 2. Merge the backup's keys into the key database, and log every known erasure there.
-3. Replace the store.
+3. Replace the books database (the store).
 4. Repair: carry out the logged erasures in the restored store, and rebuild its search tokens.
 
 Each step can be repeated. After a crash before the end of step 4, the books service refuses to
@@ -63,7 +64,9 @@ class Restored:
 async def restore(
     url: str, vault: Vault, genesis: Genesis, kinds: Sequence[Kind], source: Source
 ) -> Restored:
-    """Restore the store at `url` and the key database of `vault`.
+    """Restore the books database and its encryption keys from a backup.
+
+    `url` locates the books database, and `vault` holds the key database.
 
     Raises:
         OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
@@ -117,7 +120,10 @@ def _restore_files(
 
 
 def _keys_file(manifest: Manifest, source: Source) -> Path | None:
-    """Return the key backup to merge, or None if it was deleted, as old key backups must be."""
+    """Return the path of the backup's encryption key file, or None if there is none.
+
+    A missing file is normal, because old key backups must be deleted.
+    """
     if source.keys_file is not None:
         source.keys_file.stat()
         return source.keys_file
@@ -128,7 +134,9 @@ def _keys_file(manifest: Manifest, source: Source) -> Path | None:
 
 
 def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[PersonId] | None:
-    """Return the erasure log of the current store, or None if that store is lost."""
+    """Return the ids of the people whose data was erased from the database that is about to be
+    replaced. Return None if that database is lost.
+    """
     _, current = store.peek(identity_of) or (None, None)
     if current is not None and current == secret:
         return store.peek(_erasure_log)

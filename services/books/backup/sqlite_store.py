@@ -1,7 +1,7 @@
-"""Copies and replaces a store that is a SQLite file.
+"""Backs up and restores a SQLite books database.
 
-A store consists of up to four files, which cannot be replaced in one step. While they are being
-replaced, a marker file keeps every service from opening the store. After a crash the marker stays
+The database consists of up to four files, which cannot be replaced in one step. While they are
+being replaced, a marker file keeps every service from opening it. After a crash the marker stays
 until the restore is run again.
 """
 
@@ -33,7 +33,7 @@ _SUFFIXES: Final = ("-wal", "-shm", "-journal", "")
 
 
 class SqliteStore:
-    """Backs up and restores a store in a SQLite file. Implements `Store`."""
+    """Backs up and restores a SQLite books database. Implements `Store`."""
 
     engine: Final[Engine] = "sqlite"
 
@@ -144,7 +144,9 @@ class SqliteStore:
 
 
 def inherit_owner(path: Path, model: Path) -> None:
-    """If run by root, give `path` the owner of `model`, so that the service can use it."""
+    """When running as root, give a file the same owner as a reference file, so that the service can
+    use it.
+    """
     if os.geteuid() == 0:
         owner = model.stat()
         os.chown(path, owner.st_uid, owner.st_gid)

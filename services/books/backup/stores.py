@@ -1,4 +1,4 @@
-"""The interface through which a store is copied and replaced, for both database engines."""
+"""The interface for backing up and restoring the books database, on either SQLite or PostgreSQL."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -15,32 +15,41 @@ T = TypeVar("T")
 
 
 class Store(Protocol):
-    """Backup and restore operations on a whole store. Every method raises `OperationalError` on
-    failure.
+    """Backup and restore operations on the whole books database. Every method raises
+    `OperationalError` on failure.
     """
 
     @property
     def engine(self) -> Engine: ...
 
     def peek(self, work: Callable[[Connection], T]) -> T | None:
-        """Return `work(connection)`, or None if the store is missing or corrupt."""
+        """Run a function on a database connection and return its result, or None if the database is
+        missing or corrupt.
+        """
         ...
 
     def copy_to(self, path: Path) -> None:
-        """Write a consistent copy, without any keys, into the empty file `path`."""
+        """Write a consistent copy of the database, without the encryption keys, into the empty file
+        `path`.
+        """
         ...
 
     def offline(self) -> AbstractContextManager[None]:
-        """Check that no service uses the store. `replace` must be called within this context."""
+        """Return a context manager that checks that no service is using the database.
+
+        `replace` must be called within this context.
+        """
         ...
 
     def replace(self, path: Path) -> Path | None:
-        """Replace the store with a copy. Return where the previous store was kept, if it was."""
+        """Replace the database with a backup copy. Return the path to which the previous database
+        was moved, or None if it was not kept.
+        """
         ...
 
 
 def store_at(url: str) -> Store:
-    """Return the store at a URL that `open_database` accepts."""
+    """Return the backup and restore implementation for a SQLite or PostgreSQL database URL."""
     if url.startswith("sqlite:///"):
         return SqliteStore(Path(url.removeprefix("sqlite:///")))
     return PostgresStore(url)

@@ -31,7 +31,9 @@ long.
 
 
 def store_ranges(connection: Connection, runs: Sequence[VerifiedRange]) -> None:
-    """Store verified block ranges, in the same transaction that writes their derived rows."""
+    """Store verified block ranges. Call this in the same database transaction that indexes their
+    payments.
+    """
     rows = [
         {
             "last": run.blocks[-1].header.height,
@@ -48,7 +50,10 @@ def store_ranges(connection: Connection, runs: Sequence[VerifiedRange]) -> None:
 
 
 def store_conflicting_range(connection: Connection, run: BlockRun) -> None:
-    """Store a conflicting certified block range as evidence of a fork, under negated heights."""
+    """Store certified blocks that conflict with the indexed chain, as evidence of a fork.
+
+    They are stored under negated heights, which keeps them apart from the chain's own blocks.
+    """
     first, last = run.blocks[0].header.height, run.blocks[-1].header.height
     data = compress(BLOCK_RUN.encode(run), _LEVEL)
     connection.execute(insert(RECORDS).values(last=-last, first=-first, data=data))
@@ -71,8 +76,8 @@ def load_range(connection: Connection, height: int) -> BlockRun:
 
 
 def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
-    """Return the blocks from `height` to the end of its stored range, or none if it is not
-    stored.
+    """Return the block at `height` and the later blocks that were stored in the same batch. The
+    result is empty if that block is not stored.
     """
     try:
         run = load_range(connection, height)

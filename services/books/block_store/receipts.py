@@ -97,8 +97,10 @@ class _Block:
         self._outcomes = Tree(leaf_hashes(block.outcomes))
 
     def ordered(self, index: int) -> bytes | None:
-        """Return the signed transaction for this outcome, or None if an earlier block ordered
-        it.
+        """Return the signed transaction at this index of the block.
+
+        Return None if the index holds only the final outcome of a transaction from an earlier
+        block, such as a held payment.
         """
         if not 0 <= index < len(self._block.outcomes):
             height = self.proof.header.height
@@ -108,11 +110,14 @@ class _Block:
         return self._block.bodies[index] if index < len(self._block.bodies) else None
 
     def digest_of(self, index: int) -> bytes:
-        """Return the digest of the transaction to which this outcome belongs."""
+        """Return the digest of the transaction whose outcome is at this index of the block."""
         return OUTCOME.decode_own(self._block.outcomes[index]).digest
 
     def receipt(self, index: int, body: bytes) -> Receipt:
-        """Return the receipt of this outcome. `body` is the signed transaction."""
+        """Build the receipt for the transaction outcome at this index of the block.
+
+        `body` is the signed transaction.
+        """
         block, own = self._block, index < len(self._block.bodies)
         paths = self._bodies.path(index) if own else (), self._outcomes.path(index)
         findings = block.findings[index] if own and block.findings else b""
@@ -125,8 +130,8 @@ def _first(run: BlockRun) -> int:
 
 
 def _anchor(run: BlockRun, height: int) -> Anchor | None:
-    """Return the proof linking a block to the last block of its range, or None if it is the last
-    block.
+    """Return a Merkle proof that a block is an ancestor of the last block in its range, which
+    carries the quorum certificate. Return None for the last block itself.
     """
     last = run.blocks[-1]
     size = last.header.height

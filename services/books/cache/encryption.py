@@ -41,7 +41,9 @@ class CacheCipher:
         return nonce + self._cipher.encrypt(nonce, answer, name)
 
     def opened(self, name: bytes, sealed: bytes) -> bytes | None:
-        """Decrypt an entry, or return None if this cipher did not encrypt it under this name."""
+        """Decrypt a cache entry. Return None if it is not authentic or was written for a different
+        Redis key.
+        """
         try:
             return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], name)
         except (InvalidTag, ValueError):

@@ -56,8 +56,11 @@ class QueryCache:
         """
 
     def recall(self, question: bytes, fits: Callable[[bytes], T | None]) -> T | None:
-        """Return `fits(value)` for the value cached under `question`, or None if there is no valid
-        one.
+        """Look up a query's result in the local cache and then in the shared cache. Return None if
+        neither has a valid result.
+
+        `question` is the cache key. `fits` converts a cached value to the result, or returns None
+        if the value is no longer valid.
         """
         with self._lock:
             own = self._answers.get(question)
@@ -99,7 +102,7 @@ class QueryCache:
 
 
 def _get_without_blocking(get: Callable[[bytes], bytes | None], question: bytes) -> bytes | None:
-    """Call `get(question)` without blocking the event loop.
+    """Run a blocking cache lookup without stalling the event loop.
 
     PostgreSQL queries run on the event loop, in a SQLAlchemy greenlet. SQLite queries run in
     threads.

@@ -35,7 +35,7 @@ log = structlog.get_logger("tallystick.books")
 
 
 class RedisCache:
-    """The shared Redis level of a server's query cache."""
+    """A second-level query cache in Redis, shared by several servers."""
 
     def __init__(self, address: RedisAddress, seal: CacheCipher, meters: CacheMetrics) -> None:
         self._redis: Redis = address.client()

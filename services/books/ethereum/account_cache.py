@@ -18,7 +18,10 @@ HOLDERS_MAX: Final = 100_000
 
 @dataclass(frozen=True, slots=True)
 class CachedAccount:
-    """An account with its bank and its internal number in one table generation."""
+    """A cached account, with its bank and the integer that identifies it in the database tables.
+
+    The integer is valid for one table generation only.
+    """
 
     holder: Holder
     number: int

@@ -1,7 +1,8 @@
-"""Implements the `Reads` interface of the Ethereum layer on one snapshot, for one viewer.
+"""Reads the ledger data for Ethereum JSON-RPC requests from one database snapshot, limited to what
+the caller may see.
 
-The tables store only the last 8 bytes of each digest, so full digests come from the stored blocks.
-The usual visibility rules (`VISIBLE_DETAILS`) apply.
+It implements the `Reads` interface. The tables store only the last 8 bytes of each digest, so full
+digests come from the stored blocks. The usual visibility rules (`VISIBLE_DETAILS`) apply.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -60,7 +61,10 @@ class LedgerReads:
 
     @property
     def height(self) -> int:
-        """The snapshot's block height. `Reads` documents this and the other methods."""
+        """The height of the latest block in the database snapshot.
+
+        `Reads` documents this and the other methods.
+        """
         return self._look.as_of.height
 
     # -- accounts ------------------------------------------------------------------------------------------------------
@@ -169,8 +173,10 @@ class LedgerReads:
         return last if beyond is None else max(first, place_at(beyond).height - 1)
 
     def _matching(self, wanted: Wanted) -> tuple[Any, Any, Any] | None:
-        """Return the filter's payer, payee and asset numbers (None matches any), or None if nothing
-        can match.
+        """Translate a filter's payers, payees and assets into their internal database numbers.
+        Return None if no payment can match.
+
+        The result has one item for each of the three. An item that is None matches any value.
         """
         table = self._look.tables.assets.c
         codes = wanted.assets
@@ -183,9 +189,9 @@ class LedgerReads:
         return None if nobody_paid or payees == [] or assets == [] else (payers, payees, assets)
 
     def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
-        """Resolve addresses to internal account numbers, with the same rules as `found_at`.
+        """Resolve Ethereum addresses to internal account numbers.
 
-        Raises `RpcError` if an address is ambiguous.
+        The rules are the same as in `found_at`. Raises `RpcError` if an address is ambiguous.
         """
         if addresses is None:
             return None
@@ -210,8 +216,8 @@ class LedgerReads:
         return sorted(numbers)
 
     def _spent(self, addresses: Collection[bytes]) -> Select[Any]:
-        """Build the query for the accounts that these addresses can spend from on their own, oldest
-        first.
+        """Build the query for the accounts from which the keys with these Ethereum addresses can
+        spend without a second signature. The oldest account comes first.
         """
         accounts, keys = self._look.tables.accounts, self._look.tables.keys
         return (
@@ -284,8 +290,10 @@ class LedgerReads:
         )
 
     def _visible(self, payers: Any, payees: Any) -> Iterable[ColumnElement[bool]]:
-        """Return SQL conditions that prefilter rows for `_may_see`, so that hidden rows are not
-        read.
+        """Return SQL conditions that restrict a query to payments involving the caller's bank or
+        accounts.
+
+        This is only a prefilter that avoids reading hidden rows. `_may_see` makes the final check.
         """
         viewer = self._viewer
         if viewer.everything:

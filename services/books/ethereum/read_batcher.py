@@ -28,8 +28,10 @@ class ReadBatcher:
         self._reading: asyncio.Task[None] | None = None
 
     async def ask(self, work: Callable[[ReadSnapshot], T]) -> T:
-        """Run the cheap query `work(look)` in the next batch. Raises the same errors as
-        `Books.ask`.
+        """Run a cheap query function as part of the next batched database read, and return its
+        result.
+
+        Raises the same errors as `Books.ask`.
         """
         answer = asyncio.get_running_loop().create_future()
         self._waiting.append((work, answer))

@@ -61,8 +61,9 @@ class RpcHandler:
         self.watch = watch
 
     async def answer(self, viewer: Viewer, body: bytes, least: int = 0) -> bytes:
-        """Return the response to a JSON-RPC request or batch. `least` is the minimum height to read
-        at.
+        """Return the response to a JSON-RPC request or batch.
+
+        Ledger reads wait until the block at height `least` is indexed.
         """
         try:
             asked = requests_from(body) if is_batch(body) else [request_from(body)]
@@ -92,10 +93,10 @@ class RpcHandler:
         *,
         short: bool = False,
     ) -> Any:
-        """Run `work(reads)` on one snapshot. If `short` is true, it may be batched with other cheap
-        reads.
+        """Run a function that reads the ledger on one database snapshot, and return its result.
 
-        Raises `RpcError` if the books service cannot answer now.
+        If `short` is true, it may be batched with other cheap reads. Raises `RpcError` if the books
+        service cannot answer now.
         """
 
         def run(look: ReadSnapshot) -> Any:
@@ -110,7 +111,9 @@ class RpcHandler:
             raise _error_of(error) from None
 
     def _learn_assets(self, look: ReadSnapshot) -> None:
-        """Register the assets that were added up to the snapshot's height."""
+        """Update the server's list of known assets with any that were added to the ledger since the
+        last update.
+        """
         if look.as_of.height > self._learned:
             self.assets.learn(asset_codes(look))
             self._learned = look.as_of.height

@@ -97,8 +97,9 @@ async def _execute(
 
 
 def _wanted(connection: Connection, wishes: Sequence[ProofJob]) -> dict[int, set[bytes]]:
-    """Return the accounts to prove at each height: at both ends of each job's range, and regularly
-    between.
+    """Map each block height to the accounts that need a state proof at that height.
+
+    Each job needs proofs at both ends of its block range and at regular intervals in between.
     """
     current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
     blocks = tables_of(connection.execute(current).scalar_one()).blocks.c
@@ -146,8 +147,10 @@ class Replay:
         self._checker = BodyChecker(genesis)
 
     def take(self, run: BlockRun, wanted: Mapping[int, set[bytes]]) -> list[ReplayedAccount]:
-        """Execute a block range, and return the state of each account in `wanted` at its requested
-        height.
+        """Execute a range of blocks on the temporary ledger, and return the requested account
+        states with their Merkle proofs.
+
+        `wanted` maps each block height to the accounts to prove at that height.
         """
         ledger, found = self._ledger, list[ReplayedAccount]()
         for block in run.blocks:

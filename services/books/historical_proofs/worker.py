@@ -1,5 +1,5 @@
-"""Runs historical proof jobs in a subprocess at the follower's low priority, since they can be
-slow.
+"""Generates account proofs for past block heights in a low-priority subprocess, because the jobs
+can be slow.
 """
 
 import asyncio

@@ -1,1 +1,3 @@
-"""Projects certified blocks into the tables of one generation. The entry point is `BlockWriter`."""
+"""Converts certified blocks into rows of the SQL tables that queries read. The entry point is
+`BlockWriter`.
+"""

@@ -12,8 +12,8 @@ from tallystick.services.books.tables import Tables
 
 
 def first_address(account: bytes, keys: Sequence[bytes]) -> bytes:
-    """Return a new account's preferred address: that of its only key, or the account id if it has
-    several.
+    """Return the preferred Ethereum address for a new account. This is its key's address if it has
+    a single key, and otherwise the account id.
     """
     return address_of(keys[0]) if len(keys) == 1 else account
 
@@ -28,8 +28,8 @@ def spenders(keys: Iterable[bytes], threshold: int) -> tuple[bytes, ...]:
 def assign_addresses(
     connection: Connection, tables: Tables, wanted: Mapping[bytes, bytes]
 ) -> dict[bytes, bytes]:
-    """Assign each account its permanent address: the preferred one if unused, and otherwise the
-    account id.
+    """Assign each new account a permanent Ethereum address. An account gets its preferred address
+    if no other account has it, and otherwise uses its account id.
     """
     column = tables.accounts.c.address
     taken = set(connection.scalars(select(column).where(column.in_(set(wanted.values())))))
@@ -43,7 +43,9 @@ def assign_addresses(
 def change_keys(
     connection: Connection, tables: Tables, changed: Mapping[int, Sequence[bytes]]
 ) -> None:
-    """Replace the spending addresses of these accounts."""
+    """Record a key change: replace the list of Ethereum addresses that can spend from each of these
+    accounts.
+    """
     if changed:
         connection.execute(delete(tables.keys).where(tables.keys.c.account.in_(list(changed))))
         rows = [(address, account) for account, its in changed.items() for address in its]

@@ -39,8 +39,10 @@ Net: TypeAlias = dict[tuple[int, int, int], int]
 
 
 def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move]) -> Net:
-    """Add outcomes, given in ledger order, to the `flows` table. Return the net change from settled
-    ones.
+    """Add payment outcomes to each bank's sent and received totals per 15-minute interval. Return
+    the net balance changes that the settled payments caused.
+
+    `moves` must be in ledger order.
     """
     if not moves:
         return {}

@@ -42,7 +42,9 @@ def last_holdings(connection: Connection, tables: Tables) -> Holdings:
 
 
 def add_holdings(connection: Connection, tables: Tables, last: Holdings, net: Net) -> None:
-    """Apply net changes to the banks' totals, in both the table and the `last` cache."""
+    """Apply net balance changes to each bank's total holdings, both in the database and in the
+    in-memory cache of the latest totals (`last`).
+    """
     new: list[tuple[int, ...]] = []
     again: list[tuple[int, ...]] = []
     for (quarter, bank, asset), moved_minor in sorted(net.items()):

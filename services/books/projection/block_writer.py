@@ -41,9 +41,10 @@ class ConcurrentWriter(OperationalError):
 
 
 class BlockWriter:
-    """Writes blocks into a given table generation, or by default the current one.
+    """Indexes blocks by writing their payments and balance changes to the SQL tables.
 
-    It caches balances between calls, and discards the cache if it no longer matches the database.
+    It writes to the current tables, or to the table generation `number` during a rebuild. It caches
+    balances between calls, and discards the cache if it no longer matches the database.
     """
 
     def __init__(self, number: int | None = None) -> None:
@@ -140,8 +141,10 @@ def _write_accounts(connection: Connection, tables: Tables, sheet: RowBatch) -> 
 
 
 def _write_changes(connection: Connection, tables: Tables, sheet: RowBatch) -> None:
-    """Write tier changes, and fill in the details of new assets, whose codes may already have
-    rows.
+    """Write the changes to accounts' limit tiers, and the decimal places and issuer of each new
+    asset.
+
+    An asset's row may predate the asset, if an earlier transaction mentioned its code.
     """
     accounts, assets = tables.accounts, tables.assets
     for position, account, tier in sheet.tiers:
@@ -159,7 +162,11 @@ def _write_changes(connection: Connection, tables: Tables, sheet: RowBatch) -> N
 def _stretch(
     connection: Connection, tables: Tables, account: int, asset: int, position: int
 ) -> tuple[int, ...]:
-    """Return the `stretches` row for the `CHUNK_ENTRIES` entries that end at this position."""
+    """Return a summary row with the lowest balance in a fixed-size chunk of an account's history.
+
+    The row is for the `stretches` table, and covers the `CHUNK_ENTRIES` entries that end at
+    `position`.
+    """
     entries = tables.entries
     last = (
         select(entries.c.balance_minor, entries.c.position)

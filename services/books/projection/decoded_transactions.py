@@ -72,7 +72,11 @@ Pair: TypeAlias = tuple[RawTransfer | Transaction, RawOutcome]
 
 
 def _found(shown: bytes) -> tuple[RawFinding, ...]:
-    """Convert separately stored findings to the version 1 form. Shares are in basis points."""
+    """Decode AML rule findings that are stored apart from their transaction's outcome. Return them
+    in the same form as the findings embedded in a version 1 outcome.
+
+    Percentages are in basis points.
+    """
     return tuple(
         [
             RawFinding(

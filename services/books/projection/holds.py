@@ -40,8 +40,10 @@ class HeldPaymentRow(NamedTuple):
 def load_held_payments(
     connection: Connection, tables: Tables, ended: Iterable[RawOutcome]
 ) -> dict[bytes, HeldPaymentRow]:
-    """Load the held payments that these outcomes end and that are already in the database, by
-    digest.
+    """Load the stored details of the held payments that have just reached a final outcome, keyed by
+    transaction digest.
+
+    Payments that are not in the database yet are omitted.
     """
     waits = tables.waits.c
     payer, payee = tables.accounts.alias("payers"), tables.accounts.alias("payees")
@@ -72,8 +74,8 @@ def load_held_payments(
 def write_decisions(
     connection: Connection, tables: Tables, decisions: Sequence[tuple[bytes, int]]
 ) -> None:
-    """Record the positions of decisions on held payments. The last two are kept, for dual
-    approval.
+    """Record the ledger position of each reviewer's decision on a held payment. The last two
+    decisions per payment are kept, to support dual approval.
     """
     waits = tables.waits.c
     statement = (

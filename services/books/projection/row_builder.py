@@ -112,7 +112,9 @@ class _DecodedBlock:
 def build_row_batch(
     connection: Connection, carried: WriterCache, blocks: Sequence[Block]
 ) -> RowBatch:
-    """Build the rows for these blocks, and update the writer's cache (`carried`) to match."""
+    """Build the database rows for a batch of blocks, and update the block writer's cache to include
+    them.
+    """
     sheet = RowBatch()
     read = [_DecodedBlock.of(block) for block in blocks]
     sides = set[tuple[bytes, str]]().union(*(its.sides for its in read))
@@ -211,7 +213,9 @@ def _open(sheet: RowBatch, carried: WriterCache, at: int, transaction: Any, acco
 def _numbered(
     sheet: RowBatch, carried: WriterCache, sides: Iterable[tuple[bytes, str]]
 ) -> set[tuple[int, int]]:
-    """Return the internal (account, asset) numbers of every entry that these blocks may create."""
+    """Return every (account, asset) pair whose balance these blocks may affect, as internal
+    database numbers.
+    """
     accounts, existing = carried.accounts, carried.existing
     numbered = {(accounts[account][0], existing.get(code, NO_ASSET)) for account, code in sides}
     if sheet.founded:  # an asset is added within this batch, so either number may be needed
@@ -357,9 +361,10 @@ def _write_later(
 
 
 def _notable_findings(findings: tuple[RawFinding, ...]) -> bytes | None:
-    """Return the encoded findings if a rule's result was not ALLOW or 80% of a limit was used, else
+    """Encode a payment's AML findings for storage if any of them is notable, and otherwise return
     None.
 
+    A finding is notable if the rule's result was not ALLOW, or if at least 80% of a limit was used.
     The 80% test does not apply to fraud scores.
     """
     for each in findings:
@@ -376,9 +381,10 @@ def _enter(
     other: int | None,
     received_minor: int,
 ) -> None:
-    """Append an entry and update the running totals. A negative `received_minor` is a debit.
+    """Append a credit or debit entry to an account's history, and update the account's running
+    totals.
 
-    `place` is the entry's (account, asset, position, side).
+    A negative `received_minor` is a debit. `place` is the entry's (account, asset, position, side).
     """
     number, balance_minor, out_minor = carried.last[place[:2]]
     number += 1

@@ -1,6 +1,8 @@
-"""Creates table generations from the genesis document, and tracks which one is current.
+"""Creates the tables that are derived from the ledger, and tracks which set of them is in use. Each
+complete set is called a generation.
 
-The rebuild module fills a new generation alongside the current one.
+A new generation starts from the genesis document. The rebuild module fills it alongside the current
+one.
 """
 
 from typing import Final, NamedTuple
@@ -59,8 +61,8 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
 
 
 def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:
-    """Create the tables of a generation at height 0, with the root accounts and assets from
-    genesis.
+    """Create a new set of ledger-derived tables (a generation). It starts at height 0, with each
+    bank's root account and the assets from the genesis document.
     """
     tables, hash_ = tables_of(number), genesis_hash(genesis)
     tables.metadata.create_all(connection)
@@ -110,7 +112,9 @@ _INITIALIZATION_LOCK: Final = int.from_bytes(b"books")
 
 
 class GenerationState(NamedTuple):
-    """A table generation's number, format and last indexed block."""
+    """The number, schema version and last indexed block of one set of ledger-derived tables (a
+    generation).
+    """
 
     number: int
     format: int
@@ -119,9 +123,11 @@ class GenerationState(NamedTuple):
 
 
 def generation_state(connection: Connection, number: int | None = None) -> GenerationState | None:
-    """Return the state of a generation (default: the current one), or None if it does not exist.
+    """Return the schema version and last indexed block of a set of ledger-derived tables (a
+    generation), or None if it does not exist.
 
-    In a write transaction, the row stays locked until the transaction ends.
+    `number` defaults to the current generation. In a write transaction, the row stays locked until
+    the transaction ends.
     """
     chosen = GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
     columns = select(*(GENERATIONS.c[name] for name in GenerationState._fields))

@@ -27,8 +27,9 @@ NOTHING: Final[Last] = (0, 0, 0)
 
 @dataclass(slots=True)
 class WriterCache:
-    """The block writer's cached state for one table generation, valid as of the block with hash
-    `link`.
+    """The account numbers, asset numbers and balances that the block writer caches between batches.
+
+    The cache is valid for one table generation, as of the block with hash `link`.
     """
 
     tables: Tables
@@ -51,8 +52,8 @@ class WriterCache:
     """
 
     def begin(self, connection: Connection) -> None:
-        """Load the state that must be fully cached: counters, serial numbers, assets and bank
-        holdings.
+        """Initialize the cache with the data that is never loaded on demand: id counters, account
+        serial numbers, assets and each bank's total holdings.
         """
         accounts, assets = self.tables.accounts, self.tables.assets
         highest = connection.execute(select(func.max(accounts.c.number))).scalar_one()
@@ -82,12 +83,16 @@ class WriterCache:
         return number
 
     def next_serial(self, bank: int | None) -> int:
-        """Advance and return a bank's account serial number, matching the ledger's own counter."""
+        """Return the serial number for a bank's next new account. The numbering matches the
+        ledger's own counter.
+        """
         self.serials[bank] += 1
         return self.serials[bank]
 
     def load_accounts(self, connection: Connection, wanted: Iterable[bytes]) -> None:
-        """Load the accounts in `wanted` that are not cached. Accounts without a row are skipped."""
+        """Load the internal number and bank of each given account that is not cached yet. Accounts
+        that are not in the database are skipped.
+        """
         if len(self.accounts) > CACHED_MAX:
             self.accounts.clear()
         table = self.tables.accounts
@@ -99,7 +104,9 @@ class WriterCache:
                 self.accounts[account] = number, participant
 
     def load_codes(self, connection: Connection, wanted: Iterable[str]) -> None:
-        """Load the asset codes in `wanted` that are not cached. Codes without a row are skipped."""
+        """Load the internal number of each given asset code that is not cached yet. Codes that are
+        not in the database are skipped.
+        """
         if len(self.codes) > CACHED_MAX:
             self.codes = dict(self.existing)
         table = self.tables.assets

@@ -92,7 +92,7 @@ def _lines(
 def ranges_of(
     look: ReadSnapshot, viewer: Viewer, accounts: tuple[int, ...], wanted: PaymentQuery
 ) -> list[IndexRange]:
-    """Return the index ranges that contain these accounts' entries matching the query."""
+    """Return the database index ranges to scan for a history query on these accounts."""
     conditions = filter_conditions(look, viewer, wanted)
     if conditions is None:
         return []
@@ -125,7 +125,7 @@ def _with(
 
 
 def resolve_height(look: ReadSnapshot, at: int | None) -> int:
-    """Return `at`, or the latest height if `at` is None.
+    """Return the requested block height, or the latest indexed height if none was requested.
 
     Raises `Refused(NOT_READY)` if the block has not been indexed yet.
     """

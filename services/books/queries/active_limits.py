@@ -58,9 +58,10 @@ def limits_by_height(look: ReadSnapshot) -> Callable[[int], tuple[Limit, ...]]:
 
 
 def limits_of_any_format(look: ReadSnapshot) -> tuple[Limit, ...]:
-    """Return the same limits as `current_limits`, but also support tables written by earlier releases.
+    """Return the AML limits that apply to the next block, even if an earlier release wrote the
+    tables.
 
-    This reads all changes, including tier changes.
+    Unlike `current_limits`, this reads all governance changes, including tier changes.
     """
     changes = look.tables.changes.c
     rows = look.connection.execute(
@@ -85,7 +86,8 @@ def asset_codes(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[str, 
 
 
 def rule_changes(look: ReadSnapshot) -> tuple[SettledChange, ...]:
-    """Return all governance changes except tier-only ones, in ledger order.
+    """Return the governance changes in ledger order, omitting those that only move accounts between
+    limit tiers.
 
     Includes changes after the snapshot's height.
     """

@@ -160,8 +160,9 @@ def _visible_banks(look: ReadSnapshot, viewer: Viewer) -> Sequence[ColumnElement
 def _within(
     look: ReadSnapshot, from_ms: int, to_ms: int, days_before: int = 0
 ) -> Sequence[ColumnElement[bool]]:
-    """Return SQL conditions for the 15-minute intervals of a period and the `days_before` days
-    before it.
+    """Return SQL conditions that select the 15-minute intervals that overlap a period.
+
+    `days_before` extends the period back by that many days.
     """
     if not 0 <= to_ms - from_ms <= DAYS_MAX * _DAY_MS:
         raise Refused(

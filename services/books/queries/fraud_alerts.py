@@ -224,7 +224,7 @@ def _fits(viewer: Viewer, wanted: FraudAlertQuery) -> ColumnElement[bool]:
 
 
 def _shown(look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow]) -> Iterable[FraudAlertView]:
-    """Yield the rows as fraud alerts that the viewer may see.
+    """Convert database rows to fraud alerts, skipping those that the caller may not see.
 
     Visibility is derived from the payment, not from the row's `bank` column.
     """

@@ -73,7 +73,8 @@ def entry_ranges(
 
 
 def payment_range(look: ReadSnapshot, within: Conditions, conditions: Conditions) -> IndexRange:
-    """Return an index range over payments, whether or not they changed a balance.
+    """Return a database index range to scan for payments, including those that moved no money, such
+    as rejected ones.
 
     `within` holds the conditions that an index covers, and `conditions` those checked on each row.
     """
@@ -92,7 +93,8 @@ def payment_range(look: ReadSnapshot, within: Conditions, conditions: Conditions
 def side_range(
     look: ReadSnapshot, side: int, within: Conditions, conditions: Conditions
 ) -> IndexRange:
-    """Return an index range over the payer or payee entries of all accounts, in ledger order.
+    """Return a database index range that lists payments as account history entries, from either the
+    payer's or the payee's side. It spans all accounts, in ledger order.
 
     The rows come from the payments table. Only the balance comes from `entries`, with one seek per
     returned row, because a join would make PostgreSQL read all entries first.
@@ -155,7 +157,9 @@ def unsettled(look: ReadSnapshot) -> ColumnElement[bool]:
 
 
 def issued(look: ReadSnapshot) -> ColumnElement[bool]:
-    """Return the predicate of the partial index on issuances, exactly as the index defines it."""
+    """Return the SQL condition that selects asset issuances. It matches the predicate of their
+    partial index exactly, so that the database uses that index.
+    """
     return look.tables.payments.c.kind == literal_column(str(ISSUE))
 
 

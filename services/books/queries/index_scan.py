@@ -119,8 +119,8 @@ def _reached(
     newest_first: bool,
     step: int,
 ) -> int | None:
-    """Return the position at which a scan of about `step` rows ends, or None if it covers the whole
-    span.
+    """Return the ledger position at which the next step of a scan must stop, so that it examines
+    about `step` rows. Return None if the step can finish the scan.
     """
     each = max(1, step // sum(SCATTERED if range_.scattered else 1 for range_ in ranges))
     positions: list[int] = [
@@ -140,8 +140,10 @@ def _merged(
     newest_first: bool,
     limit: int,
 ) -> list[Row[Any]]:
-    """Return the first `limit` matching rows of all ranges in ledger order, one per position and
-    side.
+    """Merge the matching rows of several index ranges in ledger order, and return the first `limit`
+    of them.
+
+    There is one row per ledger position and side (payer or payee).
     """
     rows = [
         row

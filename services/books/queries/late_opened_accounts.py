@@ -23,7 +23,8 @@ Beyond that, a late opening is assumed. This causes cache misses but never wrong
 
 
 def last_late_opening(look: ReadSnapshot) -> int:
-    """Return the latest height at which a previously mentioned account may have been opened.
+    """Return the height of the latest block that may have opened an account which an earlier,
+    rejected payment had mentioned. Search results cached before that block may be incomplete.
 
     Each block is scanned only once.
     """
@@ -42,8 +43,8 @@ def last_late_opening(look: ReadSnapshot) -> int:
 
 @lru_cache(maxsize=4)
 def _late(payments: Table) -> Select[Any]:
-    """Build the query for the last account opening in a range that follows a rejected payment
-    involving it.
+    """Build the query that finds accounts opened after a rejected payment had mentioned them. It
+    returns the position of the latest such opening within a range of ledger positions.
     """
     opening, earlier = payments.c, payments.alias("earlier").c
     # Payer and payee each have a partial index of rejected payments. Match its predicate exactly.

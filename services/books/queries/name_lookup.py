@@ -19,7 +19,10 @@ UNKNOWN_ACCOUNT_NUMBER: Final = -1
 
 
 class UnknownAccount(Refused):
-    """The account did not exist at `as_of`. If a later block opens it, the caller may own it."""
+    """Raised when an account does not exist as of the last indexed block (`as_of`).
+
+    A later block may still open the account, and the caller may then own it.
+    """
 
     def __init__(self, reason: RejectReason, detail: str, as_of: AsOf) -> None:
         super().__init__(reason, detail)

@@ -97,7 +97,9 @@ class CachedPage(msgspec.Struct, Generic[R], array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Listing(Generic[T]):
-    """Describes how to decode and present one kind of cached row: history lines or payments."""
+    """Describes how to decode the cached rows of one kind of list (account history or payments) and
+    convert them to results.
+    """
 
     name: str
     decoder: msgspec.msgpack.Decoder[CachedPage[Any]]
@@ -122,10 +124,12 @@ def cached_page(
     find: Callable[[PaymentQuery], FoundRows],
     holds: Callable[[CachedAt], bool | None],
 ) -> Page[T]:
-    """Return the page that `find(wanted)` would produce, using the cache where possible.
+    """Return one page of query results, from the cache where possible and otherwise from the
+    database.
 
-    `holds` checks a cached result. It returns True if the result is still complete, None if newer
-    rows may exist, and False if the result must not be used.
+    The page is the one that `find(wanted)` would produce. `holds` checks a cached result. It
+    returns True if the result is still complete, None if newer rows may exist, and False if the
+    result must not be used.
     """
 
     def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
@@ -210,8 +214,9 @@ def _cache_key(
 
 
 def _is_complete(since: CachedAt, next_: Place | None, wanted: PaymentQuery) -> bool:
-    """Return whether a page cached at `since`, with cursor `next_`, can gain no rows from later
-    blocks.
+    """Return whether a cached page is final, meaning that later blocks cannot add rows to it.
+
+    `since` is the block at which the page was cached, and `next_` is its cursor to the next page.
     """
     if not wanted.newest_first and next_ is not None:
         return True
@@ -223,8 +228,10 @@ def _is_complete(since: CachedAt, next_: Place | None, wanted: PaymentQuery) -> 
 def _joined(
     parts: Sequence[tuple[FoundRows, ResolvedNames]], limit: int
 ) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], ResolvedNames], ...]]:
-    """Merge two consecutive pages into one. Also return the rows kept from each, with their
-    names.
+    """Merge two consecutive result pages into one page of limited size.
+
+    Also return the rows that were kept from each page, with the accounts and assets that they refer
+    to.
     """
     (first, first_names), (then, then_names) = parts
     page = truncate_page([*first.rows, *then.rows], limit, None)

@@ -15,13 +15,16 @@ from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 
 def for_people(look: ReadSnapshot) -> ReadSnapshot:
-    """Return a copy of the snapshot whose queries include payee names."""
+    """Return a copy of the database snapshot that adds payee names to query results, for display to
+    bank staff.
+    """
     return replace(look, names_payees=True)
 
 
 def named(look: ReadSnapshot, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[int, Party]:
-    """Return `people` with names from the viewer's payee directory, if the snapshot includes payee
-    names.
+    """Add names from the caller's payee directory to a set of accounts.
+
+    The accounts are returned unchanged unless the snapshot was created with `for_people`.
     """
     if not look.names_payees or look.vault is None or not people or not _has_directory(viewer):
         return people

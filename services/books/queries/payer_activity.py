@@ -25,7 +25,10 @@ SETTLED_MAX: Final = 1_000
 def activity_since(
     look: ReadSnapshot, holds: Sequence[AnyRow]
 ) -> dict[bytes, tuple[PayerActivity, ...]]:
-    """Return the payer's later activity, per asset, for each held payment (a row of `waits`)."""
+    """For each held payment, summarize by asset what its payer has sent since the hold began.
+
+    `holds` are rows of the `waits` table. The result is keyed by transaction digest.
+    """
     by_payer: dict[int, list[AnyRow]] = defaultdict(list)
     for hold in holds:
         by_payer[hold.payer].append(hold)

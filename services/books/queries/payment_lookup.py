@@ -1,5 +1,5 @@
-"""Finds payments by ledger id, by the text from which the id was derived, or by payment
-reference.
+"""Finds payments by id or by payment reference. An id can be given in its ledger form or as the
+text from which it was derived.
 """
 
 import re

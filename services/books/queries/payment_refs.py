@@ -41,7 +41,7 @@ def refunds_in(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Mapping[int, Place
 
 
 def refunds_of(look: ReadSnapshot, place: Place) -> tuple[Place, ...]:
-    """Return the positions of the settled refunds of the payment at `place`, oldest first."""
+    """Return the ledger positions of a payment's settled refunds, oldest first."""
     payments = look.tables.payments.c
     paid = look.connection.execute(
         select(payments.payer, payments.payee).where(payments.position == place.position)
@@ -64,7 +64,9 @@ def refunds_of(look: ReadSnapshot, place: Place) -> tuple[Place, ...]:
 
 
 def request_in(row: AnyRow) -> bytes | None:
-    """Return the commitment of the payment request that this payment pays, or None."""
+    """Return the hash that identifies the payment request that this payment pays, or None if it
+    pays no request.
+    """
     named: bytes | None = row.request
     return None if named is None or named.startswith(REFUND) else named
 

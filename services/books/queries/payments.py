@@ -161,8 +161,8 @@ def _one(look: ReadSnapshot, which: Place | tuple[bytes, bytes]) -> Select[Any]:
 
 
 def _issues_of(look: ReadSnapshot, wanted: PaymentQuery) -> list[tuple[ColumnElement[bool], ...]]:
-    """Return, for each requested asset, the conditions that select its range in the issuance
-    index.
+    """Return the SQL conditions that select asset issuances, with one set of conditions per
+    requested asset.
     """
     codes = asset_codes(look) if wanted.asset is None else (wanted.asset,)
     rows = look.tables.payments.c

@@ -15,8 +15,9 @@ from tallystick.services.books.view_models import AsOf
 
 
 def as_of(look: ReadSnapshot, time_ms: int) -> ReadSnapshot:
-    """Return a snapshot as of the last block before `time_ms`, or `look` itself if it has no later
-    block.
+    """Return a view of the database as of the last block before a given time.
+
+    If no block is at or after `time_ms`, the given snapshot is returned unchanged.
     """
     if time_ms > look.as_of.time_ms:
         return look

@@ -289,7 +289,11 @@ def describe_finding(finding: Finding, asset: Asset, asked_minor: int) -> str:
 
 
 def _describe_score(finding: Finding) -> str:
-    """Describe the fraud score that rule R28 evaluated, and the action that resulted."""
+    """Describe a payment's fraud score in plain language, and say whether the payment was flagged
+    or held as a result.
+
+    The finding comes from the fraud score rule (R28).
+    """
     follows = {
         REPORT: " The payment was flagged but not held.",
         HOLD: " The payment requires manual review.",

@@ -29,7 +29,9 @@ class RunningTotals(NamedTuple):
     """Position of the last entry, or None if there are no entries."""
 
     def sent_since(self, earlier: "RunningTotals") -> int:
-        """Return how much left the account after `earlier`, in minor units."""
+        """Return the amount that left the account between an earlier set of running totals and this
+        one, in minor units.
+        """
         return self.out_minor - earlier.out_minor
 
 
@@ -65,7 +67,8 @@ def running_totals_at(look: ReadSnapshot, account: int, asset: int, position: in
 def lowest_balance(
     look: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> BalancePoint | None:
-    """Return the account's lowest balance in the span, or None if it has no entries there.
+    """Return an account's lowest balance within a range of ledger positions, or None if it has no
+    entries in that range.
 
     Ties go to the earliest entry.
     """
@@ -75,9 +78,11 @@ def lowest_balance(
 def sampled_balances(
     look: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> list[BalancePoint]:
-    """Return a sample of the account's balances in the span, in ledger order, including the lowest.
+    """Return a sample of an account's balances within a range of ledger positions, in ledger order.
+    The sample always includes the lowest balance.
 
-    Returns every balance if there are at most `INDIVIDUAL_ENTRIES_MAX`, and otherwise the lowest of each chunk.
+    Returns every balance if there are at most `INDIVIDUAL_ENTRIES_MAX`, and otherwise the lowest of
+    each chunk.
     """
     few = (
         _entries(look, account, asset, span)
@@ -96,8 +101,11 @@ def sampled_balances(
 def _ends(
     look: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> Iterator[BalancePoint]:
-    """Yield the lowest balance before, within and after the span's complete chunks (up to three
-    values).
+    """Yield up to three candidates for an account's lowest balance within a range of ledger
+    positions.
+
+    Minimum balances are precomputed for fixed-size chunks of entries. One candidate comes from the
+    range's complete chunks, one from the entries before them and one from the entries after them.
     """
     stretches = look.tables.stretches.c
     ends = look.connection.execute(
@@ -125,7 +133,9 @@ def _ends(
 
 
 def _entries(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
-    """Build the query for the balance, position and time of each entry in the span."""
+    """Build the query for an account's balance after each entry in a range of ledger positions,
+    with the entry's position and time.
+    """
     entries = look.tables.entries.c
     time_ms = _time_of(look, entries.position)
     return select(entries.balance_minor, entries.position, time_ms).where(
@@ -141,8 +151,10 @@ def _order(look: ReadSnapshot) -> tuple[ColumnElement[int], ...]:
 
 
 def _stretches(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
-    """Build the query for the lowest balance, with position and time, of each chunk that ends in
-    the span.
+    """Build the query for the precomputed lowest balance of each fixed-size chunk of an account's
+    history.
+
+    It selects the chunks that end within `span`, with the position and time of each lowest balance.
     """
     stretches = look.tables.stretches.c
     time_ms = _time_of(look, stretches.lowest_at)

@@ -18,8 +18,10 @@ from tallystick.services.books.view_models import Totals
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """Turnover in one asset and period: opening + received - paid - `newly_reserved_minor` =
-    closing.
+    """The settled amounts that an account received and paid in one asset during a period, and the
+    funds reserved for its held payments.
+
+    Opening balance + received - paid - `newly_reserved_minor` = closing balance.
     """
 
     received_minor: int = 0

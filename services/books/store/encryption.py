@@ -1,4 +1,4 @@
-"""Helpers for encrypting rows in the store.
+"""Helpers for encrypting rows of user data, such as payment references, notes and webhooks.
 
 Each row is encrypted with the keys of the people whose accounts it mentions, and is bound to its
 own identity so that it cannot be moved.
@@ -21,12 +21,12 @@ def holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
 
 
 def encode_people(people: Iterable[PersonId]) -> bytes:
-    """Encode person ids for the `people` column."""
+    """Encode the ids of the people whose keys encrypt a row, for the row's `people` column."""
     return b"".join(people)
 
 
 def decode_people(column: bytes) -> list[PersonId]:
-    """Decode the person ids in a `people` column."""
+    """Decode a row's `people` column into the ids of the people whose keys encrypt the row."""
     if len(column) == ID_BYTES:  # the common case
         return [PersonId(column)]
     return [PersonId(column[start : start + ID_BYTES]) for start in range(0, len(column), ID_BYTES)]

@@ -24,7 +24,9 @@ class DispositionRecord(NamedTuple):
 
 
 def has_fraud_tables(connection: Connection) -> bool:
-    """Return whether the store has the fraud tables. A store from an earlier release does not."""
+    """Return whether the database has the fraud tables. A database from an earlier release does
+    not.
+    """
     return inspect(connection).has_table(VERDICTS.name)
 
 
@@ -47,7 +49,9 @@ def verdicts(connection: Connection) -> list[DispositionRecord]:
 def store_disposition(
     connection: Connection, said: DispositionRecord, author: str, now_ms: int
 ) -> None:
-    """Store a disposition, and move the institution's previous one to `VERDICT_HISTORY`."""
+    """Store an institution's decision on whether a payment was fraud. Move its previous decision on
+    that payment, if any, to the history table.
+    """
     rows = VERDICTS.c
     replaced = connection.execute(
         delete(VERDICTS)

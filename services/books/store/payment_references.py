@@ -46,8 +46,8 @@ PaymentKey = tuple[bytes, bytes]
 
 
 def normalize_reference(text: str) -> str:
-    """Normalize a reference for storage: remove bidirectional controls, but keep spaces and
-    joiners.
+    """Normalize a payment reference for storage by removing Unicode bidirectional control
+    characters. Inner spaces and zero-width joiners are kept.
 
     Raises `Refused(BAD_FIELD)` if it is empty, is too long or contains control characters.
     """
@@ -186,8 +186,8 @@ def plain_of(connection: Connection, payments: Iterable[PaymentKey]) -> dict[Pay
 
 
 def batched(payments: Iterable[PaymentKey]) -> Iterator[list[PaymentKey]]:
-    """Split payments into batches that fit in one SQLite condition, whose depth is limited to
-    1,000.
+    """Split payment keys into batches small enough for one SQL query. SQLite limits the depth of an
+    expression to 1,000.
     """
     rest = iter(payments)
     while some := list(islice(rest, 500)):

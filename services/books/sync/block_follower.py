@@ -199,8 +199,8 @@ class BlockFollower:
             log.info("rebuilding tables for this release", height=height, goal=goal)
 
     def _begin(self, connection: Connection) -> BlockRangeVerifier:
-        """Return a verifier positioned at the last indexed block. Raises `ForkDetected` if a fork was
-        detected.
+        """Return a block verifier that continues from the last indexed block. Raises `ForkDetected`
+        if a fork alert is open.
         """
         for sentence in open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS).values():
             raise ForkDetected(sentence)
@@ -216,8 +216,8 @@ class BlockFollower:
         )
 
     def _write_kept(self, connection: Connection) -> bool:
-        """Index the next stored blocks that a rebuilt generation is missing. Return False if there
-        are none.
+        """Index the next blocks that are already stored locally but are missing from the tables, as
+        happens after a rebuild. Return False if there are none.
         """
         found = present(
             generation_state(connection), "the books database has no current table generation"

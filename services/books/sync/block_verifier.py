@@ -103,8 +103,8 @@ class BlockRangeVerifier:
         return links[0] != self.link
 
     def _chained(self, run: BlockRun) -> list[Link]:
-        """Check that the range extends the last verified block in the current epoch. Return its
-        hashes.
+        """Check that a block range directly follows the last verified block and belongs to the
+        current epoch. Return its block hashes.
         """
         first = run.blocks[0].header
         self._check_network(first)
@@ -118,8 +118,10 @@ class BlockRangeVerifier:
         return links
 
     def _verify_chain(self, link: bytes, first: int, run: BlockRun) -> list[Link]:
-        """Check that the blocks form one epoch's chain from height `first` on parent `link`. Return
-        the hashes.
+        """Check that the blocks are consecutive, are linked by their parent hashes and all belong
+        to one epoch. Return their block hashes.
+
+        The first block must have height `first` and the parent hash `link`.
         """
         epoch = run.blocks[0].header.epoch
         links: list[Link] = []
@@ -171,8 +173,11 @@ class BlockRangeVerifier:
 
 
 def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
-    """Check the range's history tree peaks and block hashes against its first and last history
-    roots.
+    """Check the data that proves a range's earlier blocks to be ancestors of its last block.
+
+    Each header contains the root of a Merkle tree of all earlier block hashes. The subtree roots
+    (peaks) sent with the range must produce the first header's root. Extended with the range's
+    block hashes, they must produce the last header's root.
     """
     if len(links) == 1:
         if run.peaks:
@@ -198,8 +203,8 @@ def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
 
 
 def _check_contents(block: RunBlock) -> None:
-    """Check a block's transactions, outcomes and findings against the roots in its header and
-    result.
+    """Check a block's transactions, their outcomes and their AML findings against the Merkle roots
+    in its header and execution result.
     """
     height = block.header.height
     if root_of(leaf_hashes(block.bodies)) != block.header.tx_root:
@@ -219,7 +224,9 @@ def _check_contents(block: RunBlock) -> None:
 
 
 def _committed(block: RunBlock) -> list[bytes]:
-    """Return the hash that each transaction's findings must have, according to its outcome."""
+    """Return the expected hash of each transaction's AML findings, as recorded in the transaction's
+    outcome.
+    """
     outcomes = map(OUTCOME.decode_own, block.outcomes[: len(block.bodies)])
     hashes = [each.findings_hash if isinstance(each, Outcome2) else b"" for each in outcomes]
     return [each or _NOTHING for each in hashes]

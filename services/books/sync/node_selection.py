@@ -75,7 +75,7 @@ class NodeSelector:
         clock_s: Callable[[], float] = time.monotonic,
         hedge_s: float = HEDGE_S,
     ) -> None:
-        """`nodes` must be in order of preference."""
+        """Create a selector for these nodes, which must be listed in order of preference."""
         self._all = [Candidate(node) for node in nodes]
         self._clock_s = clock_s
         self._hedge_s = hedge_s
@@ -98,7 +98,8 @@ class NodeSelector:
     async def _hedged(
         self, chosen: Candidate, first: int, wait_ms: int, hedge_s: float | None
     ) -> BlockResponse | None:
-        """Query `chosen`, and a further node after each `hedge_s` without a response.
+        """Send a hedged request for blocks: query the chosen node, and add another node each time
+        the hedge delay passes without a response.
 
         Returns the first response with blocks, else one without blocks, else None.
         """
@@ -132,7 +133,10 @@ class NodeSelector:
             await asyncio.gather(*running, return_exceptions=True)
 
     async def again(self, given: BlockResponse, first: int) -> bytes | None:
-        """Request blocks from height `first` from the node that sent `given`."""
+        """Request more blocks from the node that sent an earlier response.
+
+        `given` is that response, and `first` is the height of the first block to request.
+        """
         found = await self._asked(given.by, first, 0)
         return None if found is None else found.run
 

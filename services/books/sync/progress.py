@@ -23,7 +23,8 @@ _FOLLOWING = Table(
 
 @dataclass(frozen=True, slots=True)
 class FollowerProgress:
-    """The follower's progress as of its last write or empty poll.
+    """The progress of block indexing, recorded after each database write and after each poll that
+    finds no new blocks.
 
     The lag in time is the age of the last indexed block. The lag in blocks is `node_height` minus
     the indexed height.

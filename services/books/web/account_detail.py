@@ -38,7 +38,9 @@ class Statement:
 
     @property
     def has_holds(self) -> bool:
-        """Whether funds were reserved or returned, which the list of settled payments omits."""
+        """Whether funds were reserved for held payments, or returned from them, during the period.
+        The statement's list of settled payments does not show those movements.
+        """
         pairs = ((each, self.turnovers[each.asset.code]) for each in self.totals)
         return any(
             (totals.in_minor, totals.out_minor) != (settled.received_minor, settled.paid_minor)
@@ -125,12 +127,18 @@ def statement_of(
 
 
 def adjacent_period(text: str, way: int) -> str:
-    """Return the previous (`way` = -1) or next (`way` = 1) period of the same length."""
+    """Return the day, month or year before or after the given one.
+
+    `way` is -1 for the previous period and 1 for the next.
+    """
     begin, end = days_of(text)
     near = end if way > 0 else begin - timedelta(days=1)
     return _format_period(near, len(text))
 
 
 def _format_period(day: date, length: int) -> str:
-    """Format `day` as `2026`, `2026-12` or `2026-12-22`, depending on `length`."""
+    """Format a date as a year (`2026`), a month (`2026-12`) or a day (`2026-12-22`).
+
+    `length` is the number of characters in the result.
+    """
     return day.isoformat()[:length]

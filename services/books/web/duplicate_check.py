@@ -50,8 +50,11 @@ def payment_with_key(
 def next_attempt(
     look: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
 ) -> tuple[PaymentId, KnownPayment | None]:
-    """Return the first of `ids` that no failed payment has consumed, and the settled or pending
-    payment that uses it, if any.
+    """Choose the idempotency key for a payment attempt, skipping keys whose payments were rejected
+    or expired.
+
+    Return the first usable key in `ids`, and the settled or pending payment that already uses it,
+    if any.
     """
     for id_ in ids:
         found = payment_with_key(look, viewer, payer, id_)
@@ -64,8 +67,9 @@ def next_attempt(
 
 
 def payment_page_url(place: Place, *, before: bool) -> str:
-    """Return the URL of a payment's page for the user who just submitted it. Set `before` if the
-    submission was a duplicate.
+    """Return the URL of a payment's page, for the user who just submitted it.
+
+    Set `before` if the submission was a duplicate, so that the page says so.
     """
     told = f"&{BEFORE}=yes" if before else ""
     return f"/payments/{place}?{MIN_HEIGHT}={place.height}{told}"

@@ -94,7 +94,10 @@ async def judge(visit: PageRequest) -> web.StreamResponse:
 
 
 async def save_user_disposition(visit: PageRequest, place: Place, *, is_fraud: bool) -> None:
-    """Save the user's fraud disposition for the payment at `place`; see `record_disposition`."""
+    """Save the signed-in user's decision on whether a payment was fraud.
+
+    `place` is the payment's ledger position. See `record_disposition`.
+    """
     books, compliance = visit.pages.books, visit.identity.compliance
     await record_disposition(
         books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance

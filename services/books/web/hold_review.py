@@ -60,7 +60,7 @@ log = structlog.get_logger("tallystick.books.pages")
 
 
 class _CaseDetails(NamedTuple):
-    """A case and its fraud score, read from one database snapshot."""
+    """The review details and fraud score of a held payment, read from one database snapshot."""
 
     case: Case
     notice: FraudAlertView | None
@@ -68,7 +68,9 @@ class _CaseDetails(NamedTuple):
 
 
 async def show_case(visit: PageRequest) -> web.StreamResponse:
-    """Render the case for the digest in the URL, with the accounts that may decide it."""
+    """Render the review page for the held payment named in the URL, with the accounts that may
+    approve or deny it.
+    """
     return await _render_case(visit)
 
 
@@ -178,8 +180,10 @@ _OPEN: Final = "Your decision is not confirmed yet. Reload this page before you 
 
 
 def _disposition_from_form(visit: PageRequest, said: dict[str, str], known: _CaseDetails) -> str:
-    """Return the form's fraud disposition as a key of `IS_FRAUD`. Return "" if there is none, the
-    payment has no fraud score, or the user may not record one.
+    """Return the reviewer's answer on the form to whether the payment was fraud.
+
+    The answer is a key of `IS_FRAUD`. It is "" if there is none, the payment has no fraud score, or
+    the user may not record one.
     """
     fraud = said.get("fraud", "")
     return (

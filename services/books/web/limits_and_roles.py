@@ -28,7 +28,9 @@ ROLLING: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class TierLimits:
-    """One tier's limits for one asset, by rule. If `CAP` or `ROLLING` is missing, all payments are
+    """The AML limits of one account tier for one asset, by rule.
+
+    If the per-payment limit (`CAP`) or the 24-hour limit (`ROLLING`) is missing, all payments are
     blocked.
     """
 

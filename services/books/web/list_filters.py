@@ -44,7 +44,10 @@ class Filters:
         return self.chosen.get(name, "")
 
     def address(self, path: str, place: Place | None, newest_first: bool = True) -> str:
-        """Return the URL of the list's next page, which starts after `place`."""
+        """Return the URL of the list's next page, with the same filters.
+
+        `place` is the paging cursor: the page starts after that ledger position.
+        """
         way = "before" if newest_first else "after"
         fields = self.chosen | ({} if place is None else {way: str(place)})
         return f"{path}?{urlencode(fields)}" if fields else path
@@ -92,7 +95,9 @@ def parse_list_filters(
 def _apply_filter(
     wanted: PaymentQuery, name: str, text: str, genesis: Genesis, zone: Zone, assets: Sequence[str]
 ) -> PaymentQuery | str:
-    """Return `wanted` with one filter added, or an error message if the value is invalid."""
+    """Add one filter from the form to a payment query. Return the new query, or an error message if
+    the filter's value is invalid.
+    """
     match name:
         case "state" if text == "issued":
             return replace(wanted, issues=True, status=Status.SETTLED)

@@ -58,8 +58,9 @@ async def sign_in(request: web.Request) -> web.Response:
 def sign_in_form(
     request: web.Request, next_: str, fault: str = "", by_token_first: bool = False
 ) -> web.Response:
-    """Render the sign-in page with all sign-in methods and an optional error. If `by_token_first`
-    is set, the token form is expanded.
+    """Render the sign-in page with all sign-in methods and an optional error message.
+
+    If `by_token_first` is set, the form for entering an access token is expanded.
     """
     pages = request.app[SHARED]
     ways = () if pages.issuers is None else pages.issuers.names()
@@ -131,8 +132,8 @@ def safe_redirect_path(path: str) -> str:
 
 
 async def _fields(request: web.Request) -> dict[str, str]:
-    """Read the form's fields, limiting their size. An uploaded file yields the token on its first
-    line.
+    """Read the sign-in form's fields, limiting their size. If the user uploaded an access token
+    file, use its first line.
     """
     if not request.content_type.startswith("multipart/"):
         form = await request.post()

@@ -26,8 +26,8 @@ class SignIn(Protocol):
         ...
 
     def trusts(self, identity: Identity) -> bool:
-        """Return whether the key behind this identity is still trusted. Called on every page
-        request.
+        """Return whether the signing key that vouched for a user's sign-in is still trusted. This
+        is checked on every page request.
         """
         ...
 
@@ -40,7 +40,7 @@ class TokenSignIn:
         tokens: TokenVerifier | None,
         viewer_of: Callable[[Principal], Viewer],
     ) -> None:
-        """If `tokens` is None, this server accepts no tokens and every sign-in fails."""
+        """Set up sign-in with access tokens. Without a token verifier, every sign-in fails."""
         self._tokens, self._viewer_of = tokens, viewer_of
 
     def identify(self, credential: str) -> Identity:

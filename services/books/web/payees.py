@@ -25,8 +25,9 @@ FAULTS_SHOWN: Final = 20
 
 
 async def listed(visit: PageRequest) -> web.StreamResponse:
-    """Render the payee directory, newest first. With `ended`, include replaced and removed
-    entries.
+    """Render the payee directory, newest first.
+
+    The query parameter `ended=yes` also includes replaced and removed entries.
     """
     return await _page(visit)
 
@@ -124,8 +125,9 @@ async def _page(
     removed: bool = False,
     warnings: Sequence[str] = (),
 ) -> web.Response:
-    """Render the payees page. If `found` is given, show only those results of the search for
-    `text`.
+    """Render the payees page, with either the directory listing or search results.
+
+    If `found` is given, it contains the results of the search for `text`.
     """
     ended, before = visit.field("ended") == "yes", visit.field("before")
     more = False

@@ -283,8 +283,10 @@ def _render_outcome_unknown(
 async def _render_retry(
     visit: PageRequest, wish: PaymentFormInput, said: dict[str, str], fault: FormError
 ) -> web.Response:
-    """Render the retry page after a failure. A payment request is retried as a request, because a
-    plain payment would not identify the payee's order.
+    """Render the page on which the user can retry a failed payment.
+
+    A payment for a payment request is retried with that request attached, because a plain payment
+    would not identify the payee's order.
     """
     if not said.get("request"):
         return await _form(visit, wish, fault, 400)
@@ -317,8 +319,10 @@ async def _form(
 def payment_form_options(
     look: ReadSnapshot, viewer: Viewer
 ) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
-    """Return the accounts and assets to offer in the payment form. With more than `OFFERED_MAX`
-    accounts, return only the first, as the default for a text field.
+    """Return the accounts and assets to offer in the payment form.
+
+    If the user has more than `OFFERED_MAX` accounts, return only the first, as the default for a
+    text field.
     """
     accounts = accounts_of(look, viewer, limit=OFFERED_MAX + 1)
     return look.as_of, accounts[:1] if len(accounts) > OFFERED_MAX else accounts, asset_codes(look)
@@ -367,6 +371,6 @@ def _ids_of_form(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
 
 
 def _is_same(made: KnownPayment, transfer: Transfer) -> bool:
-    """Return whether `made` has the same payee, asset and amount as `transfer`."""
+    """Return whether an existing payment has the same payee, asset and amount as a new transfer."""
     asked = made.payee and made.payee.account, made.asset and made.asset.code, made.asked_minor
     return asked == (transfer.creditor, transfer.asset, transfer.amount_minor)

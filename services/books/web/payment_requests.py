@@ -138,8 +138,10 @@ async def _shown(visit: PageRequest, text: str, fault: str = "", payer: str = ""
 
 
 def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
-    """Parse a payment request, or raise `Refused`. Call `_confirm` before showing or signing any of
-    it.
+    """Parse a payment request for display. Raise `Refused` if it is invalid.
+
+    This does not verify the payee credential. Call `_confirm` before showing or signing any of the
+    request.
     """
     genesis = visit.pages.books.genesis
     request = PaymentRequest.read(text)

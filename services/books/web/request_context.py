@@ -96,8 +96,10 @@ class PageRequest:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> tuple[AsOf, T]:
-        """Run `work(look, viewer, …)` as of the end of `day`, or on the latest state for today.
-        Return the latest indexed block and the result.
+        """Run a query function for the signed-in user on the state at the end of a given day, or on
+        the latest state for today.
+
+        `work` receives the snapshot and the viewer. Return the latest indexed block and the result.
         """
 
         def run(look: ReadSnapshot) -> tuple[AsOf, T]:
@@ -112,7 +114,11 @@ class PageRequest:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """Run `work(look, viewer, …)` on one database snapshot and return its result."""
+        """Run a query function for the signed-in user on one database snapshot, and return its
+        result.
+
+        `work` receives the snapshot and the viewer.
+        """
 
         def run(look: ReadSnapshot) -> T:
             return work(for_people(look), self.viewer, *args, **kwargs)

@@ -20,8 +20,11 @@ _FAILED = (Status.REJECTED, Status.EXPIRED)
 def find_resubmission(
     look: ReadSnapshot, viewer: Viewer, payer: bytes, failed: Line | KnownPayment
 ) -> KnownPayment | None:
-    """Return the latest retry of a failed payment from a payment file, or the earlier payment that
-    used its id. Return None if the viewer can see neither.
+    """Find the payment that took the place of a failed one, or return None if the user can see no
+    such payment.
+
+    It is either the latest retry from a payment file, or the earlier payment that had already used
+    the same id.
     """
     if failed.status not in _FAILED:
         return None

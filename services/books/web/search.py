@@ -109,8 +109,10 @@ def _place_or_account(text: str) -> str | None:
 def find(
     look: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
 ) -> SearchResults:
-    """Return the payments that match `text`, starting before `before` if given. `day` is the text
-    parsed as a date, if it is one.
+    """Return the payments that match a search text, grouped by how the text was interpreted, such
+    as an id, an amount or a date.
+
+    `before` is an optional paging cursor. `day` is the text parsed as a date, if it is one.
     """
     finds: dict[str, SearchResultGroup] = {}
     reached: list[Place] = []
@@ -137,7 +139,7 @@ def find(
 def _with_fragments(
     look: ReadSnapshot, viewer: Viewer, found: SearchResults, text: str, before: Place | None
 ) -> SearchResults:
-    """Return `found` with the partial matches for `text` added."""
+    """Extend the search results with payments that match the search text only partially."""
     its, place = search_partial_matches(look, viewer, text, before, ROWS)
     time_ms = 0 if place is None else time_of(look, place.height)
     return replace(found, fragments=its, fragments_to=place, fragments_ms=time_ms)
@@ -176,7 +178,11 @@ def _payees(
 def _interpretations(
     look: ReadSnapshot, text: str, day: Day | None
 ) -> Iterator[tuple[str, PaymentQuery, int | None]]:
-    """Yield (title, query, decimal places of the amount) for each interpretation of `text`."""
+    """Yield a payment query for each possible meaning of the search text: an id or reference, a
+    date, an amount or a bank name.
+
+    Each item is (title, query, decimal places of the amount).
+    """
     yield "Matching ID or reference", PaymentQuery(id=text, limit=ROWS), None
     if text.isdigit():  # spreadsheets display 0001 as 1
         for other in former_spellings(text):

@@ -89,8 +89,8 @@ class Sessions:
         self._form = derived(b"form")
 
     def sealed(self, identity: Identity) -> str:
-        """Encrypt `identity` for `set_session`. Raise `Refused(OVERSIZED)` if the result is too
-        large for browser cookies.
+        """Encrypt a signed-in user's identity as the value of the session cookie. Raise
+        `Refused(OVERSIZED)` if the result is too large for browser cookies.
         """
         nonce = secrets.token_bytes(_NONCE_BYTES)
         text = nonce + self._seal.encrypt(nonce, _packed(identity), None)
@@ -144,13 +144,13 @@ class Sessions:
         return self.opened(text, now_ms)
 
     def csrf_token(self, browser: str) -> str:
-        """Return the CSRF token for the browser with this `FORM` cookie. Other sites know neither
-        value.
+        """Derive a browser's CSRF token from the random id in its cookie. Other sites know neither
+        the id nor the token.
         """
         return hmac.digest(self._form, browser.encode(), "sha256").hex()
 
     def is_ours(self, browser: str, mark: str) -> bool:
-        """Return whether `mark` is the valid CSRF token for this browser."""
+        """Return whether a submitted CSRF token is valid for this browser."""
         return browser != "" and hmac.compare_digest(
             self.csrf_token(browser).encode(), mark.encode()
         )

@@ -65,7 +65,7 @@ class Tab:
 
 
 def span(rule: int) -> str:
-    """Return a label for what an AML rule limits, such as `within 24 hours`."""
+    """Return a short label for the scope of an AML limit, such as `within 24 hours`."""
     return SPAN.get(rule, f"by rule R{rule:02}")
 
 
@@ -203,8 +203,10 @@ class PageRenderer:
         return response
 
     def _news(self, request: web.Request, live: str, known: dict[str, object]) -> str:
-        """Render a poll response: the status line, plus the `live` block unless it is unchanged or
-        the user is interacting with it.
+        """Render the update for a page that refreshes itself by polling.
+
+        The update always contains the status line. It also contains the page's `live` block, unless
+        that block is unchanged or the user is interacting with it.
         """
         shown = request.headers.get(SEEN, "")
         if shown == BUSY:

@@ -141,7 +141,9 @@ def remove(connection: Connection, vault: Vault, viewer: Viewer, number: int) ->
 
 
 def rotate_secret(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
-    """Rotate a webhook's signing secret. The previous secret also signs until the next rotation."""
+    """Rotate a webhook's signing secret. Until the next rotation, deliveries are signed with both
+    the new and the previous secret.
+    """
     present = one(connection, vault, viewer, number)
     secrets = new_secret(), present.secrets[0]
     values = sealed_columns(vault, serialize_viewer(viewer), secrets)
@@ -157,7 +159,10 @@ def undelivered(
     most: int,
     after: tuple[int, int] = (-1, 0),
 ) -> list[Delivery]:
-    """Return undelivered events, oldest first. `after` is the (position, side) of the cursor."""
+    """Return one page of a webhook's undelivered events, oldest first.
+
+    `after` is the paging cursor: the ledger position and payment side of the last event seen.
+    """
     one(connection, vault, viewer, number)
     rows = connection.execute(
         select(DELIVERIES)
@@ -294,7 +299,11 @@ def event_id(position: int, side: int) -> str:
 
 
 def event_from(text: str) -> tuple[int, int]:
-    """Return the (position, side) of an event id. Raises `Refused(BAD_REQUEST)`."""
+    """Parse a webhook event id, such as `48210-17-0`, into the payment's ledger position and the
+    number of its side (0 or 1).
+
+    Raises `Refused(BAD_REQUEST)` if the id is malformed.
+    """
     place, _, side = text.rpartition("-")
     if side not in ("0", "1") or "-" not in place:
         raise Refused(
@@ -309,10 +318,10 @@ def _next_ms(attempts: int, now_ms: int) -> int | None:
 
 
 def sealed_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
-    """Encrypt a webhook's owner and secrets, and return the `people` and `sealed` columns.
+    """Encrypt a webhook's owner and signing secrets, and return the column values to store.
 
-    `viewer` is serialized by `serialize_viewer`. A customer's webhooks use that customer's key, so
-    they are erased with the customer.
+    The columns are `people` and `sealed`. `viewer` is serialized by `serialize_viewer`. A
+    customer's webhooks use that customer's key, so they are erased with the customer.
     """
     accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
     people = holders(vault, accounts) or [vault.person(BANK_PERSON_MARK)]

@@ -116,7 +116,9 @@ class Worker:
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _deliver_leased(self, webhook: Webhook) -> None:
-        """Deliver one webhook's events for half of `LEASE_S`, then release its lease."""
+        """Deliver a webhook's events while this server holds its lease. Stop and release the lease
+        after half of the lease time.
+        """
         end = time.monotonic() + LEASE_S / 2
         try:
             while time.monotonic() < end:

@@ -73,7 +73,10 @@ Rows = Sequence[dict[str, Any]]
 def _seal_all(
     vault: Vault | None, table: str, key: Sequence[str], sealed: Callable[[Vault, Rows], None]
 ) -> None:
-    """Copy a plaintext table into its replacement, encrypting each batch of rows with `sealed`."""
+    """Copy the rows of a plaintext table into its encrypted replacement, in batches.
+
+    The `sealed` callback encrypts each batch.
+    """
     connection = op.get_bind()
     plain = sa.Table(f"plain_{table}", sa.MetaData(), autoload_with=connection)
     into = sa.Table(table, sa.MetaData(), autoload_with=connection)

@@ -1,4 +1,6 @@
-"""Add the store's erasure log, and exclude webhook URLs from PostgreSQL's statistics."""
+"""Add the table that logs erasures of personal data, and exclude webhook URLs from PostgreSQL's
+planner statistics.
+"""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,6 @@
-"""Add the table that records which gateway owns the store. The first gateway to start fills it."""
+"""Add the table that records which ISO 20022 gateway owns this database. The first gateway to start
+registers itself there.
+"""
 
 import sqlalchemy as sa
 from alembic import op

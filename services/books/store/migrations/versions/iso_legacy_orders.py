@@ -1,4 +1,6 @@
-"""List the customer orders that earlier releases stored. The gateway indexes them when it starts."""
+"""Add a table that lists the customer payment orders (pain.001) stored by earlier releases, so that
+the ISO 20022 gateway can index them when it starts.
+"""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,6 @@
-"""Add the tables that link records to data subjects and pair the store with its key database."""
+"""Add the tables that link each record to the people it concerns, and that tie this database to the
+database of its encryption keys.
+"""
 
 import sqlalchemy as sa
 from alembic import op
