@@ -352,7 +352,7 @@ def test_what_is_below_the_snapshot_is_answered_with_its_reason(lab: Lab) -> Non
     answer = serve(ledger, 1)
     assert answer == BelowSnapshot(1, ledger.height + 1)
     assert answers(BlocksRequest(1), answer)
-    with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*Use depth merkle"):
+    with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*Use --depth merkle"):
         verify(store, lab.genesis, Depth.EXECUTE, check_vote=lab.keys.verify)
 
 

@@ -239,7 +239,7 @@ def test_a_damaged_block_above_the_final_height_is_a_damaged_promise(
 ) -> None:
     key, block = pending_above(lab, rows)
     folder = on_disk(tmp_path, {**rows, key: with_byte(block, 40)})
-    with pytest.raises(VoteRecordLost, match="stored before a vote, is damaged"):
+    with pytest.raises(VoteRecordLost, match="saved in order to vote on it, is damaged"):
         mended(lab, folder, None, rebuild=True)
 
 

@@ -115,7 +115,7 @@ def test_whom_one_may_ask_for(stage: BooksStage, day: Everyday) -> None:
         ("befor=48210-17", "Unknown parameter 'befor'"),
         ("limit=0", "limit must be between 1 and 200, not 0."),
         ("limit=ten", "limit must be a whole number"),
-        ("order=up", "order must be newest or oldest."),
+        ("order=up", "The parameter `order` must be `newest` or `oldest`."),
         ("since=yesterday", "since must be a date such as 2026-12-23"),
         ("since=2026-13-01", "since must be a date such as 2026-12-23"),
         ("asset=XAU", "Unknown asset 'XAU'"),

@@ -96,7 +96,7 @@ def test_the_file_has_a_name_that_is_safe_everywhere(stage: BooksStage, day: Eve
         ("?format=xls", "format must be one of json, csv, jsonl, xlsx."),
         ("?period=2026-13", "The period must be a year, a month or a day"),
         ("?period=2026&since=2026-01-01", "Specify the period in only one way"),
-        ("?since=2026-01-02&until=2026-01-01", "until must not be earlier than since."),
+        ("?since=2026-01-02&until=2026-01-01", "`until` must not be earlier than `since`."),
         ("?first_height=5&last_height=3", "Invalid block range"),
     ],
 )
