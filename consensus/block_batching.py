@@ -56,7 +56,9 @@ class Batching:
 
     @property
     def gap_ms(self) -> int:
-        """Minimum time between the last proposal and a block that is not full."""
+        """How long the leader must wait after its last proposal before it proposes a partially
+        filled block. The wait grows with load.
+        """
         over = self._rate_per_s - LIGHT_PER_S
         return max(0, min(GAP_MS_MAX, over * GAP_MS_MAX // (HEAVY_PER_S - LIGHT_PER_S)))
 

@@ -44,7 +44,9 @@ class WorkWaiting(Struct, frozen=True):
 
 
 class BlockMade(Struct, frozen=True):
-    """The response to `MakeBlock`: a new block, executed on top of the block `parent_link`."""
+    """The response to `MakeBlock`: a new block, built and executed on top of the requested parent
+    block.
+    """
 
     parent_link: Link
     block: "Block"
@@ -89,9 +91,11 @@ class PeerDown(Struct, frozen=True):
 
 
 class ReadIndex(Struct, frozen=True):
-    """Requests a read index: a height at or above every validator's last final block.
+    """Requests a read index: the block height that this node must reach before it can serve a
+    linearizable read.
 
-    The engine responds with `IndexKnown`. If no response arrives, the caller should retry.
+    The index is at or above every validator's last final block. The engine responds with
+    `IndexKnown`. If no response arrives, the caller should retry.
     """
 
     round: int
@@ -169,7 +173,9 @@ class PersistRecord(Struct, frozen=True):
 
 
 class PersistGuard(Struct, frozen=True):
-    """Write the double-sign guard's record to the database, then to the file next to the vote key.
+    """Persist the signing history that prevents double signing: first to the database, then to a
+    file next to the validator's signing key.
+
     Both writes precede any `after_sync` message.
     """
 
@@ -177,8 +183,8 @@ class PersistGuard(Struct, frozen=True):
 
 
 class PersistBlock(Struct, frozen=True):
-    """Write this block and its transactions to disk, atomically with the records from the same
-    call.
+    """Write this block and its transactions to disk, in one atomic write with the consensus state
+    that changed during the same event.
     """
 
     block: Block
@@ -193,7 +199,9 @@ class CacheBlock(Struct, frozen=True):
 
 
 class MakeBlock(Struct, frozen=True):
-    """Build and execute a block on top of `parent_link`. The replica responds with `BlockMade`."""
+    """Asks the node to build and execute a new block on top of the given parent block. The node
+    responds with `BlockMade`.
+    """
 
     height: Height
     parent_link: Link
@@ -236,8 +244,10 @@ class Behind(Struct, frozen=True):
 
 
 class IndexKnown(Struct, frozen=True):
-    """The response to `ReadIndex`: when the round was requested, no validator had a final block
-    above height `index`.
+    """The response to `ReadIndex`: the block height that this node must reach before it serves a
+    linearizable read.
+
+    When the round was requested, no validator had a final block above height `index`.
     """
 
     round: int
@@ -245,16 +255,19 @@ class IndexKnown(Struct, frozen=True):
 
 
 class EpochAhead(Struct, frozen=True):
-    """Request final blocks from `sender`, because it appears to be in a later epoch or because no
-    validator responds to us. This is only a hint.
+    """A hint that this node may have fallen behind and should request final blocks from the given
+    peer.
+
+    The engine emits it when that peer appears to be in a later epoch, or when no validator
+    responds.
     """
 
     sender: NodeId
 
 
 class ViewEntered(Struct, frozen=True):
-    """A new view has started. The replica should drop proposals that are not on the view's chain
-    and return their transactions to the mempool.
+    """Notifies the node that a new view has started. The node should drop the proposed blocks that
+    the view change abandoned and return their transactions to the mempool.
     """
 
     view: View
@@ -337,7 +350,11 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The configuration of an engine, which serves one epoch of one lane of a network."""
+    """The configuration of a consensus engine for one epoch, including the validator set, block
+    size limit and timeouts.
+
+    An engine serves one lane, which is a consensus group with its own ledger.
+    """
 
     me: NodeId
     vote_keys: Mapping[NodeId, bytes]

@@ -14,8 +14,9 @@ from tallystick.network.wire.ids import NodeId
 
 
 class Phase(Enum):
-    """The step that is blocking progress. The first group of values concerns the engine, and the
-    second the rest of the node.
+    """The step at which block production is stalled, either in consensus or elsewhere in the node.
+
+    The values for the consensus engine are listed first.
     """
 
     PROPOSAL = "proposal"

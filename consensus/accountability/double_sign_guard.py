@@ -1,5 +1,5 @@
-"""The double-sign guard, which uses a vote key's signing history to decide whether it may sign a
-statement.
+"""The double-sign guard, which keeps a history of a validator's signatures and prevents it from
+signing conflicting consensus messages.
 
 Ethereum validators keep a similar record (EIP-3076), and CometBFT's ADR-056 lists the attacks that
 it prevents. The rules are:
@@ -28,7 +28,9 @@ Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 class Slot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The most recent signed statement of one kind at one height."""
+    """An entry in the signing history: the latest consensus message of one kind, such as a PREPARE
+    vote, that this validator signed at one block height.
+    """
 
     kind: Annotated[int, Meta(ge=0, le=4)]
     height: U64
@@ -114,10 +116,11 @@ class Guard:
         return self._prepared is not None and self._prepared.view >= view
 
     def remembers(self, kind: int, view: View, height: Height, link: bytes) -> bool:
-        """Return True if the guard's record is consistent with this statement having been signed.
+        """Return True if the signing history shows that this validator may have signed the given
+        consensus message.
 
-        That includes every statement older than the one in its slot, and every statement below the
-        height at which slots are deleted.
+        That includes every message older than the one on record for its kind and height, and every
+        message below the height at which the history is deleted.
         """
         if 0 < height < self._low:
             return True
@@ -130,9 +133,10 @@ class Guard:
         return any(kind == COMMIT for kind, _ in self._slots)
 
     def follows(self, earlier: bytes) -> bool:
-        """Return True if this guard covers every statement in the record `earlier`.
+        """Return True if the current signing history includes everything in an earlier saved copy.
 
-        False means that the records belong to different keys, or that this guard is the older one.
+        False means that the two histories belong to different keys, or that the current one is the
+        older.
         """
         kept = GUARD_RECORD.decode(earlier)
         if kept.epoch != self._epoch:
@@ -188,7 +192,7 @@ class Guard:
         self._floor = max(self._floor, view)
 
     def forget_below(self, height: Height) -> None:
-        """Forbid signing below `height` and delete the slots there.
+        """Forbid signing below the given block height, and delete the signing history below it.
 
         The last final block, at `height` itself, can still be voted for again.
         """
@@ -207,8 +211,8 @@ class Guard:
         )
 
     def _vacant(self, kind: int, view: View, height: Height, link: bytes) -> bool:
-        """Record the statement in its slot. Return False if it conflicts with an earlier
-        statement.
+        """Add a consensus message to the signing history. Return False, and add nothing, if it
+        conflicts with what this validator signed earlier.
         """
         if view < self._floor or (height and height < self._low):
             return False
@@ -224,7 +228,7 @@ def _said(slot: Slot) -> tuple[int, View, Height, bytes]:
 
 
 def _child(last: Slot, height: Height, parent_link: Link, committed_link: Link) -> bool:
-    """Return True if the block is higher than the last prepared block and is a child of that block
-    or of a committed block.
+    """Return True if the block may follow the last block that we voted PREPARE for. It must be
+    higher, and its parent must be either that block or a committed block.
     """
     return height > last.height and parent_link in (last.link, committed_link)

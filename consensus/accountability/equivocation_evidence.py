@@ -48,11 +48,11 @@ class EquivocationDetector:
         height: Height,
         pair: tuple[Said, Said],
     ) -> bytes | None:
-        """Compare two statements by `signer` at the same position and return encoded evidence if
-        they prove equivocation.
+        """Compare two messages that one validator signed for the same view and height, and return
+        encoded evidence if they prove equivocation.
 
-        Return None if the statements agree, a signature is invalid, or evidence for this position
-        was already produced.
+        Return None if the messages agree, a signature is invalid, or evidence for this signer,
+        message kind, view and height was already produced.
         """
         first, second = sorted_pair(*pair)
         position = signer, kind, view, height
@@ -73,5 +73,7 @@ class EquivocationDetector:
         return EVIDENCE.encode(evidence)
 
     def convicted(self, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
-        """Return True if there is evidence against `signer` at this position."""
+        """Return True if there is evidence that the validator equivocated for this message kind,
+        view and height.
+        """
         return self._looked_at.get((signer, kind, view, height), False)

@@ -62,8 +62,8 @@ class SignedStatementsRequest(
 class SignedStatementsReply(
     Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13
 ):
-    """The reply to `SignedStatementsRequest`: the highest statement of each kind that the sender
-    has seen.
+    """A peer's reply to `SignedStatementsRequest`: the latest consensus message of each kind that
+    it has seen signed by the requester.
 
     The reply itself is unsigned, because each statement carries its own signature.
     """
@@ -78,7 +78,9 @@ class SignedStatementsReply(
 
 @dataclass(slots=True)
 class RollbackCheck:
-    """The state of one rollback check, including which peers have replied."""
+    """The progress of a check for whether this validator was restored from an old backup, including
+    which peers have replied.
+    """
 
     needed: int
     """Number of replies required."""
@@ -90,8 +92,10 @@ class RollbackCheck:
     answered: set[NodeId] = field(default_factory=set)
 
     def waiting(self, setup: Setup) -> tuple[Phase, tuple[NodeId, ...], int, str]:
-        """Return the leading fields of a `Waiting` status: which peers have not replied, and how
+        """Describe what the rollback check is waiting for: which peers have not replied, and how
         many more replies are required.
+
+        The result supplies the leading fields of a `Waiting` status.
         """
         awaited = missing(setup.vote_keys, {setup.me, *self.answered})
         needed = self.needed - len(self.answered)
@@ -100,7 +104,9 @@ class RollbackCheck:
 
 
 class RollbackCheckHost(Protocol):
-    """The part of an engine's state that the rollback check uses."""
+    """The consensus engine state that is needed to check whether this validator was restored from
+    an old backup.
+    """
 
     setup: Setup
     crypto: Crypto
@@ -122,8 +128,10 @@ class RollbackCheckHost(Protocol):
 
 
 def begin(state: RollbackCheckHost, quorum: int, record: bytes | None, now_ms: int) -> None:
-    """Start the rollback check, unless this validator is a quorum by itself. `record` is the
-    guard's record as read at startup.
+    """Start checking with peers whether this validator was restored from an old backup. The check
+    is skipped if this validator alone forms a quorum.
+
+    `record` is the double-sign guard's signing history as read at startup.
     """
     if quorum > 1:
         state.asking = RollbackCheck(quorum - 1, Guard(state.setup.epoch, record), now_ms)
@@ -189,11 +197,12 @@ def _halt(state: RollbackCheckHost, sender: NodeId, above: Statement) -> None:
 
 
 def knows(guard: Guard, epoch: int, each: Statement) -> bool:
-    """Return True if the double-sign guard accounts for this statement signed by its key.
+    """Return True if our local signing history accounts for a message that a peer reports as signed
+    by our key.
 
     Once a PREPARE of a view is on disk, the leader sends that view's proposals without waiting for
-    a sync (`consensus.pbft.normal_case`). The guard may therefore lack such a proposal even though it
-    was not rolled back.
+    a sync (`consensus.pbft.normal_case`). The double-sign guard may therefore lack such a proposal
+    even though it was not rolled back.
     """
     if each.kind == Kind.PROPOSAL and guard.prepared_since(each.view):
         return True
@@ -208,8 +217,9 @@ def knows(guard: Guard, epoch: int, each: Statement) -> bool:
 def certificate_content_digest(
     phase: int, epoch: int, view: int, height: int, link: bytes
 ) -> bytes:
-    """Return a 32-byte digest of a certificate's contents, excluding its signatures. The guard
-    identifies a view change by this digest.
+    """Return a 32-byte digest of a quorum certificate, excluding its signatures.
+
+    The double-sign guard identifies a view change by the digest of the certificate that it carries.
     """
     bare = (phase, epoch, view, height, link)
     return _CERTIFICATE.hash(
@@ -244,8 +254,9 @@ def has_valid_signature(state: RollbackCheckHost, signer: NodeId, each: Statemen
 
 
 def voted_in(certificates: Iterable[Certificate | None], signer: NodeId) -> list[Statement]:
-    """Return the votes of `signer` in these certificates. After a restart, certificates are the
-    only record of another validator's votes.
+    """Extract one validator's votes from the given quorum certificates.
+
+    After a restart, certificates are the only record of another validator's votes.
     """
     return [
         Statement(

@@ -60,8 +60,10 @@ from tallystick.network.wire.ids import NodeId, View
 
 
 class Pbft:
-    """One validator's PBFT engine for one epoch of one lane. After the epoch's last block is final,
-    it only helps other nodes catch up.
+    """One validator's PBFT engine for one epoch. After the epoch's last block is final, it only
+    helps other nodes catch up.
+
+    An engine serves one lane, which is a consensus group with its own ledger.
     """
 
     def __init__(self, setup: Setup, crypto: Crypto, restored: Restored, now_ms: int) -> None:
@@ -125,8 +127,8 @@ class Pbft:
         return state.out
 
     def _dispatch(self, event: Event, now_ms: int) -> bool:
-        """Dispatch an event to its handler. Return False if no follow-up work is needed, which is
-        the case after most votes.
+        """Dispatch an event to its handler, and return whether the engine needs to check for
+        further progress. Most votes need no such check.
         """
         state = self._state
         match event:
@@ -227,8 +229,8 @@ class Pbft:
         return True
 
     def _take_block(self, data: bytes) -> None:
-        """Store a received block if it is the view's tip, which is the only block that the engine
-        ever requests.
+        """Store a block received from a peer if it is the one carried over into this view by the
+        view change. The engine never requests any other block.
         """
         state, block = self._state, self._state.setup.describe(data)
         if block is not None and state.tip is not None and block.link == state.tip.link:

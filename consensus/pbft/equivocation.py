@@ -45,11 +45,11 @@ def _accuse(
     height: Height,
     pair: tuple[Said, Said],
 ) -> bool:
-    """Compare two statements by `signer` at the same position, and report the evidence if they
-    prove equivocation.
+    """Compare two messages that one validator signed for the same view and height, and report the
+    evidence if they prove equivocation.
 
     Return True if equivocation is proven, now or earlier. A node never reports itself, because its
-    double-sign guard prevents such statements.
+    double-sign guard prevents such messages.
     """
     key = state.setup.vote_keys.get(signer)
     if key is None or signer == state.setup.me:

@@ -107,8 +107,10 @@ class BlockResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
 
 class Disagree(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=9):
-    """Reports that executing the proposed block gave the signer a different block hash, `own`. All
-    zeros means that execution failed.
+    """Reports that a validator executed the proposed block and computed a different block hash than
+    the leader did.
+
+    `own` is the hash that the validator computed, or all zeros if execution failed.
     """
 
     epoch: EpochField

@@ -44,8 +44,8 @@ transactions that make every proposal fail from stopping the network.
 
 
 def propose(state: PbftState, now_ms: int) -> bool:
-    """As the leader, propose the view's tip first, and afterwards request a new block from the
-    replica whenever one is due.
+    """As the leader, propose the next block. A view starts by re-proposing the block carried over
+    from the view change; after that, the node is asked to build a new block whenever one is due.
 
     Return True on the view's first step. There may then be a block to validate, so the caller must
     call `advance` again.
@@ -82,8 +82,8 @@ def due_ms(state: PbftState) -> int | None:
 
 
 def _take_tip(state: PbftState, now_ms: int) -> bool:
-    """Propose the view's tip, unless it is already final. Return False if we do not have the block
-    yet.
+    """Re-propose the block carried over from the view change, unless it is already final. Return
+    False if we have not received that block yet.
     """
     tip = state.tip
     if tip is None or tip.height <= state.final_height:
@@ -444,8 +444,9 @@ def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
 
 
 def ask_for_tip(state: PbftState) -> None:
-    """As the leader, request the tip block from the other validators if we do not have it. It is
-    certified, so f+1 honest validators have it.
+    """As the new leader, request the block carried over from the view change if we do not have it.
+
+    That block has a quorum certificate, so f+1 honest validators have it.
     """
     tip = state.tip
     if tip is None or not state.leads or state.head is not None:

@@ -23,8 +23,11 @@ ROUNDS_MAX = 8
 
 
 def read(state: PbftState, round_: int) -> None:
-    """Start a read index round. Our own certificate counts as one reply, so no round starts until
-    the rollback check is complete.
+    """Start a linearizable read by asking the other validators for their highest quorum
+    certificate.
+
+    Our own certificate counts as one reply, so no read starts until the rollback check has
+    confirmed that this node was not restored from an old backup.
     """
     if not state.may_sign:
         return
@@ -38,8 +41,10 @@ def read(state: PbftState, round_: int) -> None:
 
 
 def on_read_index_request(state: PbftState, sender: NodeId, ask: ReadIndexRequest) -> None:
-    """Reply to a read index request with our highest certificate. No sync is needed, because its
-    signers have already persisted their votes.
+    """Reply to a peer's read index request with our highest quorum certificate.
+
+    The reply need not wait for a disk sync, because the certificate's signers have already
+    persisted their votes.
     """
     if ask.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
         state.send(ReadIndexReply(state.setup.epoch, ask.round, highest(state)), sender)

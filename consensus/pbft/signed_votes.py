@@ -1,9 +1,9 @@
-"""Tracks the highest statement of each kind that each other validator has signed, to answer
-rollback checks.
+"""Tracks the latest signed consensus messages from each other validator, so that a validator can
+ask us what it has signed and detect that it was restored from an old backup.
 
-A validator that was restored from an old backup learns from these statements what its key has
-signed since (`consensus.accountability.rollback_detection`). They are kept only in memory. After a
-restart, only the statements in our certificates and our NEW-VIEW message remain.
+The highest message of each kind is kept (see `consensus.accountability.rollback_detection`), and
+only in memory. After a restart, only the statements in our certificates and our NEW-VIEW message
+remain.
 """
 
 from tallystick.consensus.accountability import rollback_detection
@@ -39,8 +39,11 @@ def on_ask(state: PbftState, sender: NodeId, asked: SignedStatementsRequest, now
 
 
 def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
-    """Return the highest validly signed statement of each kind from `signer`, whether received
-    directly or found in our certificates or NEW-VIEW message.
+    """Return the latest validly signed consensus message of each kind that we have from the given
+    validator.
+
+    Messages are ranked by view and height. They may have been received directly, or found in our
+    certificates or NEW-VIEW message.
     """
     known = [_statement(each) for each in state.heard_of.get(signer, {}).values()]
     known += voted_in((state.high, state.final_certificate), signer)
@@ -57,7 +60,8 @@ def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
 
 
 def record_vote(state: PbftState, sender: NodeId, vote: Vote) -> None:
-    """Record a vote if it is the sender's highest of its kind.
+    """Record a validator's vote if it is the latest PREPARE or COMMIT, by view and height, that we
+    have seen from that validator.
 
     Every vote passes through here, so the signature is verified only when a rollback check asks for
     it. A validator that sends invalid votes only hides its own valid ones, and `held` filters the
@@ -92,8 +96,8 @@ def record_new_view(state: PbftState, new_view: NewView) -> None:
 
 
 def _news(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
-    """Return True if the statement is from another validator and is higher than the one on
-    record.
+    """Return True if a signed message is from another validator and has a later view or height than
+    the last one of its kind that we recorded from that validator.
     """
     known = state.heard_of[signer].get(kind)
     above = known is None or (view, height) > (known.view, known.height)

@@ -54,7 +54,8 @@ def _between_views(state: PbftState) -> Waiting:
 
 
 def _or_the_next(state: PbftState) -> str:
-    """Return a status suffix that says whether the next view is likely to help.
+    """Return the end of a stall message, which tells the operator whether the next view change is
+    likely to restore progress.
 
     Once every validator has failed as leader, it will not, because some validators cannot reach
     each other.
@@ -69,7 +70,9 @@ def _or_the_next(state: PbftState) -> str:
 
 
 def _open_view(state: PbftState) -> Waiting:
-    """Return what the lowest non-final block is waiting for in an active view."""
+    """Report what the next block needs in order to become final in the current view: a proposal,
+    our validation, PREPARE votes or COMMIT votes.
+    """
     heights = [height for height in state.proposals if height > state.final_height]
     if not heights:
         return _no_proposal(state)

@@ -237,7 +237,9 @@ class PbftState:
 
     @property
     def may_sign(self) -> bool:
-        """True if the rollback check is complete and the engine has not halted."""
+        """True if this validator may sign: the engine has not halted, and peers have confirmed that
+        the node was not restored from an old backup.
+        """
         return self.asking is None and not self.halted
 
     @property
@@ -312,8 +314,11 @@ class PbftState:
     # -- Votes -------------------------------------------------------------------------------------
 
     def raise_high(self, certificate: Certificate) -> bool:
-        """Replace `high` if `certificate` ranks higher, and return whether it did. At equal (view,
-        height), a commit certificate outranks a prepared one.
+        """Keep the given quorum certificate if it is the highest that we have seen, and return
+        whether it was kept.
+
+        Certificates are ranked by (view, height). On a tie, a commit certificate outranks a
+        prepared one.
         """
         high = self.high
         if high is not None and (certificate.rank, certificate.commits) <= (
@@ -353,8 +358,8 @@ class PbftState:
         return None
 
     def _parent_of(self, votes: list[Vote], link: Link) -> Link:
-        """Return the hash of a block's parent, taken from the block if we have it and otherwise
-        from the most common value in the votes.
+        """Return the hash of a block's parent. If we do not have the block, use the parent hash
+        that appears most often in the votes for it.
         """
         block = self.blocks.get(link)
         if block is not None:

@@ -72,8 +72,8 @@ def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
 
 
 def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
-    """Transfer leadership by leaving our own view, which makes the other validators follow
-    immediately.
+    """Transfer leadership voluntarily by starting a view change. The other validators join
+    immediately when the current leader starts one.
 
     Leadership rotates in a fixed order, so `to` must be the next leader or None.
     """
@@ -105,8 +105,9 @@ def _change_bytes(state: PbftState, view: View, certificate: Certificate | None)
 
 
 def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms: int) -> None:
-    """Record a validator's view change if it is its highest. Join the view change if f+1 validators
-    have left our view, and start the new view if we are its leader.
+    """Handle a VIEW-CHANGE message, keeping the latest one from each validator. Join the view
+    change once f+1 validators have left our view, and start the new view if we are its leader and
+    have a quorum.
     """
     if change.signer != sender or change.epoch != state.setup.epoch:
         return None
@@ -195,8 +196,8 @@ def _follow_its_leader(state: PbftState, change: ViewChange, now_ms: int) -> Non
 
 
 def _open(state: PbftState, now_ms: int) -> None:
-    """Once a quorum has requested this view, start it if we are its leader, or otherwise start the
-    timer for its leader.
+    """Act once a quorum has requested the new view. If we are its leader, broadcast NEW-VIEW;
+    otherwise, start the timeout within which its leader must do so.
 
     Validators that are already in a later view count toward starting the timer. They will not
     return, so the wait must be bounded.
@@ -269,7 +270,9 @@ def _justified(state: PbftState, new_view: NewView) -> bool:
 
 
 def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
-    """Activate the new view at its tip and process any proposals that were buffered for it."""
+    """Enter a new view, continuing from the highest certified block in the NEW-VIEW message, and
+    process any proposals that arrived early.
+    """
     view, tip = new_view.view, tip_of(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
@@ -296,8 +299,8 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
 
 
 def on_rollback_check_done(state: PbftState, now_ms: int) -> None:
-    """Resume after the rollback check completes: restart the timer and act on the view changes that
-    arrived in the meantime.
+    """Resume once peers have confirmed that this node was not restored from an old backup: restart
+    the view timer and act on any view changes received in the meantime.
     """
     state.synchronizer.reconnected(now_ms)
     _follow(state, now_ms)

@@ -65,8 +65,9 @@ class Synchronizer:
         return max(RESEND_MS_MIN, self.timing.view_timeout_ms // 2)
 
     def progress(self, now_ms: int, work: bool) -> None:
-        """Restart the timer after a block becomes final. `work` is True if transactions are
-        pending.
+        """Restart the view timer after a block becomes final.
+
+        `work` is True if transactions are pending.
         """
         self.failed = 0
         if not self._owed_ms:
@@ -80,8 +81,8 @@ class Synchronizer:
         self._wait(now_ms, owed_ms)
 
     def owes(self, work: bool, now_ms: int) -> None:
-        """Record whether transactions are pending. If so, a block is due now; otherwise it is due
-        after the idle interval.
+        """Adjust the view timer to whether transactions are pending. If they are, the leader must
+        produce a block now; otherwise it may wait for the idle block interval.
         """
         if work and self._owed_ms and now_ms < self._since_ms + self._owed_ms:
             self._due_from_ms = now_ms
@@ -100,8 +101,8 @@ class Synchronizer:
             self._wait(now_ms, 0)
 
     def left(self, now_ms: int) -> None:
-        """Stop the timer after leaving a view, until a quorum has also left it. Advancing further
-        alone would not help.
+        """Stop the timer when this validator leaves a view. It stays stopped until a quorum has
+        also left, so that this validator does not run ahead through views on its own.
         """
         self._opened = False
         self._wait(now_ms, 0)
@@ -150,7 +151,9 @@ class Synchronizer:
         return True
 
     def _wait(self, now_ms: int, owed_ms: int) -> None:
-        """Restart the timer for a block that is due in `owed_ms`."""
+        """Restart the view timer, allowing the leader the given extra delay before its next block
+        is due.
+        """
         if self._due_from_ms is None:
             self._due_from_ms = now_ms
         self._since_ms, self._owed_ms = now_ms, owed_ms

@@ -241,8 +241,9 @@ def became_final(state: RaftState, certificate: Certificate, now_ms: int) -> Non
 
 
 def _forget(state: RaftState, height: Height) -> None:
-    """Discard state for final blocks. Entries awaiting validation are kept if they extend the new
-    last final block.
+    """Discard the signatures and other tracking data for blocks that are now final.
+
+    Entries awaiting validation are kept if they extend the new last final block.
     """
     state.signed = {at: vote for at, vote in state.signed.items() if at > height}
     state.ballots = {box: votes for box, votes in state.ballots.items() if box[1] > height}

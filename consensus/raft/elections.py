@@ -89,10 +89,11 @@ def campaign(state: RaftState, now_ms: int) -> None:
 
 
 def _ask_around(state: RaftState) -> None:
-    """Request final blocks from the next peer if our pre-votes get no reply or we cannot campaign.
+    """Ask a peer for final blocks in case we have fallen behind. This happens when our pre-vote
+    requests go unanswered or we cannot start an election.
 
-    Our epoch may have ended, in which case the leader communicates only with the next epoch's
-    validators.
+    Peers are asked in turn. Our epoch may have ended, in which case the leader communicates only
+    with the next epoch's validators.
     """
     peers = sorted(state.connected & set(state.setup.vote_keys))
     unheard = set(state.votes) <= {state.me}
@@ -191,8 +192,8 @@ def _give_way(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int
 
 
 def _give(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int) -> bool:
-    """Grant our vote in this term to `candidate` if it is available and the double-sign guard
-    allows it. Return True if the candidate has our vote.
+    """Vote for the candidate if we have not yet voted in this term, its log is up to date, and the
+    double-sign guard allows it. Return True if the candidate has our vote.
     """
     if state.voted_for == candidate:
         return True
@@ -243,8 +244,10 @@ def _count(state: RaftState, now_ms: int) -> None:
 
 
 def _become_leader(state: RaftState, now_ms: int) -> None:
-    """Become the leader. Our entire log is durable at this point, because our own vote was
-    delivered only after a sync.
+    """Become the leader after winning an election.
+
+    Our entire log is durable at this point, because our own vote was counted only after a disk
+    sync.
     """
     log = state.log
     first, durable = Height(log.last_height + 1), log.last_height
@@ -267,8 +270,8 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
 
 
 def _close_again(state: RaftState) -> bool:
-    """Reassign the epoch's uncommitted last block, which ends our log, to our own term. Return
-    False if the double-sign guard forbids it.
+    """As a new leader whose log ends with the epoch's last block, move that uncommitted entry into
+    our own term so that it can be committed. Return False if the double-sign guard forbids it.
 
     No block may follow it, so the term cannot open with the usual empty block. This must happen
     before we send anything as leader, because acknowledgements of the entry under its old term

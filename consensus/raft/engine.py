@@ -79,7 +79,10 @@ _WITHOUT_TERM = (Decided, ReadIndexReply, SignedStatementsRequest, SignedStateme
 
 
 class Raft:
-    """One validator's Raft engine for one epoch of one lane."""
+    """One validator's Raft consensus engine for one epoch.
+
+    An engine serves one lane, which is a consensus group with its own ledger.
+    """
 
     def __init__(
         self,
@@ -248,7 +251,9 @@ class Raft:
         return None
 
     def _caught_up(self, event: CaughtUp, now_ms: int) -> None:
-        """Restart the log after the final blocks that the replica has fetched."""
+        """Update the Raft term and log after the node has caught up by fetching final blocks from
+        its peers.
+        """
         state, certificate = self._state, event.certificate
         if certificate.view > state.term:
             elections.advance_term(state, certificate.view, now_ms)
@@ -259,8 +264,8 @@ class Raft:
             self._regain(state.lacks, certificate, now_ms)
 
     def _regain(self, found: Restored, certificate: Certificate, now_ms: int) -> None:
-        """Restore the persisted log once the ledger has every block that the engine's record marks
-        as final. The node may then vote and acknowledge again.
+        """Reload the saved Raft log once the node has fetched the final blocks that its ledger was
+        missing at startup. The node may then vote and acknowledge entries again.
         """
         state = self._state
         record = None if found.record is None else RECORD.decode(found.record)
@@ -271,8 +276,8 @@ class Raft:
             self._dispatch_deferred(now_ms)
 
     def _dispatch_deferred(self, now_ms: int) -> None:
-        """Process the message that was deferred while we could not vote or acknowledge. It is
-        deferred again if we still cannot.
+        """Retry the message that arrived while this node was not yet allowed to vote or acknowledge
+        entries. If that is still the case, the message is deferred again.
         """
         heard, self._state.put_off = self._state.put_off, None
         if heard is not None:

@@ -118,8 +118,8 @@ def _term_at(state: RaftState, height: int) -> View | None:
 
 
 def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
-    """Queue new entries for validation, and return the height up to which our log, excluding the
-    queue, matches the leader's.
+    """Queue the leader's new entries for validation, and return the height up to which our log
+    matches the leader's. Queued entries do not count toward that height.
 
     `met` is a height at which both logs are known to match. If the entries contradict settled
     state, raise an alert and return None.
@@ -149,7 +149,8 @@ def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
 
 
 def _contradiction(state: RaftState, entry: Entry, known: Entry | None) -> str | None:
-    """Return an alert message if crash faults alone cannot explain this entry, or None otherwise.
+    """Return an alert message if the leader's entry violates Raft's guarantees in a way that no
+    crash could cause. Otherwise return None.
 
     That is the case if the entry differs from a settled entry, is a second block at the same term
     and height, or extends the last block of the epoch. A later leader may resend that last block
@@ -203,8 +204,11 @@ def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
 
 
 def _nack(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
-    """Reject an `AppendEntries` message. The hint is our last entry below the rejected one whose
-    term is not later, where the logs may match.
+    """Reject an `AppendEntries` message, with a hint that tells the leader where our logs may still
+    match.
+
+    The hint is our last entry below the rejected one whose term is not later than the rejected
+    entry's.
     """
     log = state.log
     hint = max(log.last_at_most(append.prev_term, append.prev_height - 1), state.final_height)
@@ -290,8 +294,8 @@ def on_validated(state: RaftState, validated: BlockValidated) -> None:
 
 
 def _append(state: RaftState, entry: Entry) -> None:
-    """Append the first queued entry to the log, truncating any entries from older terms at or above
-    its height. Acknowledge it once it is durable.
+    """Append the leader's next validated entry to our log, replacing any conflicting entries from
+    older terms. Acknowledge it once it is durable.
     """
     block = entry.block
     permitted = state.guard.may_prepare(
@@ -323,8 +327,10 @@ def _append(state: RaftState, entry: Entry) -> None:
 
 
 def _decline(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
-    """Decline a block that failed validation and notify the leader. `in_log` is True if the block
-    was already in our log at startup.
+    """Decline a block that failed validation and notify the leader.
+
+    `in_log` is True if the block was already in our log at startup. In that case, raise an alert
+    instead of notifying the leader.
     """
     block = entry.block
     own = (validated.own_link or _NONE) if validated.verdict is ValidationResult.DISAGREE else None

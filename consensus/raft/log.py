@@ -113,8 +113,8 @@ class Log:
         self.entries.append(entry)
 
     def take_again(self, term: View) -> Entry:
-        """Assign a later term to the epoch's last block, which ends the log, and return the new
-        entry. The block itself is unchanged.
+        """Move the last log entry into a new leader's term, and return the updated entry. This is
+        allowed only for an epoch's last block, and the block itself is unchanged.
         """
         invariant(
             self.closed and term > self.last_term,
@@ -155,8 +155,8 @@ class Log:
         self.base_height, self.base_term, self.base_link = height, term, link
 
     def last_at_most(self, term: View, height: int) -> Height:
-        """Return the greatest height, at most `height`, whose entry has a term of at most `term`.
-        Return the base height if there is no such entry.
+        """Search backward from the given height for an entry from the given term or an earlier one,
+        and return its height. If there is none, return the height up to which the log is compacted.
         """
         at = min(height, self.last_height)
         while at > self.base_height and self.entries[at - self.base_height - 1].term > term:

@@ -109,8 +109,10 @@ def hand_over(state: RaftState) -> None:
 
 
 def take_over(state: RaftState, term: View, now_ms: int) -> None:
-    """Start an election to replace a leader that cannot order a pending transaction, as if it had
-    transferred leadership to us.
+    """Start an election immediately to replace a leader that is unable to include a pending
+    transaction in a block.
+
+    The election runs as if that leader had transferred leadership to us.
     """
     if term == state.term and not state.leads and state.may_campaign and not state.barred(now_ms):
         become_candidate(state, now_ms, transfer=True)

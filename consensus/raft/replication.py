@@ -88,8 +88,8 @@ def on_block_made(state: RaftState, made: BlockMade, now_ms: int) -> None:
 
 
 def guard_allows_entry(state: RaftState, block: Block) -> bool:
-    """Record `block` in the double-sign guard as an entry of our term. Return False if the guard
-    refuses it.
+    """Ask the double-sign guard whether we may append this block in the current term. If so, record
+    it in the signing history and return True.
     """
     state.must_persist_guard = True
     return state.guard.may_prepare(
@@ -140,8 +140,10 @@ def send_heartbeats(state: RaftState, now_ms: int) -> None:
 
 
 def ask_round(state: RaftState, now_ms: int) -> None:
-    """Send every follower an empty `AppendEntries` that requests an acknowledgement of the current
-    round.
+    """Send every follower a heartbeat that it must acknowledge, to confirm that we are still the
+    leader.
+
+    The heartbeat is an empty `AppendEntries` that carries the current round number.
     """
     for peer, progress in state.progress.items():
         _send(state, peer, progress, now_ms, state.round, entries=False)
@@ -162,8 +164,10 @@ def _send(
     round_: int = 0,
     entries: bool = True,
 ) -> None:
-    """Send one `AppendEntries` with the commit index and, optionally, the entries starting at
-    `progress.next`. A nonzero `round_` requests a reply.
+    """Send a follower one `AppendEntries` message with the commit index and, optionally, the next
+    entries that it needs.
+
+    A nonzero `round_` requests a reply.
     """
     log = state.log
     lacks_compacted = progress.next <= log.base_height
@@ -204,8 +208,10 @@ def _offer(state: RaftState, peer: NodeId, progress: Progress, now_ms: int) -> N
 
 
 def on_append_ack(state: RaftState, sender: NodeId, acked: AppendAck, now_ms: int) -> None:
-    """Record how much of our log is durable on a follower or on our own disk. Only this function
-    increases `match`, and nothing decreases it.
+    """Handle an acknowledgement by recording how much of our log is durable on the follower that
+    sent it, or on our own disk.
+
+    Only this function increases `Progress.match`, and nothing decreases it.
     """
     if acked.epoch != state.setup.epoch:
         return None

@@ -112,8 +112,9 @@ class Role(Enum):
 
 @dataclass(slots=True)
 class Progress:
-    """The leader's view of one follower's replication progress. Invariant: 0 ≤ match < next ≤ the
-    leader's last log height + 1.
+    """The leader's record of how far one follower has replicated the log.
+
+    Invariant: 0 ≤ match < next ≤ the leader's last log height + 1.
     """
 
     next: int
@@ -154,7 +155,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A read index request that is pending until a majority acknowledges `round`."""
+    """A linearizable read that is waiting for a majority to acknowledge a heartbeat round."""
 
     asker: NodeId
     token: int
@@ -288,8 +289,10 @@ class RaftState:
 
     @property
     def final_term(self) -> View:
-        """The term of the last final entry. It equals the certificate's view, because validators
-        sign only entries of the current term.
+        """The Raft term of the last final block.
+
+        It equals the view in that block's certificate, because validators sign only entries of the
+        current term.
         """
         return self.final_certificate.view if self.final_certificate is not None else View(0)
 
@@ -300,8 +303,9 @@ class RaftState:
 
     @property
     def may_vote(self) -> bool:
-        """True if we may vote, acknowledge and sign: the rollback check is complete, and we have
-        every block that we acknowledged earlier.
+        """True if this node may vote, acknowledge entries and sign blocks. Peers must have
+        confirmed that it was not restored from an old backup, and it must have every block that it
+        acknowledged earlier.
         """
         return self.asking is None and self.lacks is None
 

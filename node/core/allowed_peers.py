@@ -1,9 +1,9 @@
-"""Decides which peers may connect, based on the certified ledger.
+"""Decides which peers may connect, based on the validator set recorded in the ledger.
 
 A current validator may connect with the TLS key that it joined with. An id or key that was removed
 from the validator set is always refused. Any other peer that the operator has configured may
-connect, because a spare or a new bank must follow the chain before its epoch starts; until then it
-is served only final blocks. `network.transport` performs the handshake.
+connect, because a replacement validator or a new bank must follow the chain before its epoch
+starts; until then it is served only final blocks. `network.transport` performs the handshake.
 """
 
 from collections.abc import Sequence

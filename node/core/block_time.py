@@ -31,7 +31,9 @@ def stamp(now_ms: int, parent_time_ms: int) -> int:
 
 
 def acceptable_at(time_ms: int, parameters: Parameters) -> int:
-    """Return the earliest clock reading at which the block timestamp `time_ms` is acceptable."""
+    """Return the earliest local time at which a block with the given timestamp may be accepted,
+    allowing for clock differences between validators.
+    """
     return time_ms - parameters.precision_ms
 
 
@@ -44,8 +46,8 @@ def too_late(time_ms: int, first_seen_ms: int, view_age: int, parameters: Parame
 
 @dataclass(slots=True)
 class TimeOfDay:
-    """Tracks the wall clock relative to the monotonic `now_ms` and to block time. Each replica has
-    one.
+    """A node's wall clock. It converts monotonic time to wall-clock time, and tracks how far the
+    wall clock is from the timestamps of recent blocks.
     """
 
     ahead_ms: int = 0

@@ -70,8 +70,8 @@ class Step(Struct):
         self.trace_events.append(TraceEvent(name, facts))
 
     def take_along(self) -> None:
-        """Merge the deferred rows in `later` into this step's writes, except those that this step
-        deletes.
+        """Add the postponed database writes to the current write batch. If both change the same
+        row, the current batch's write or deletion wins.
         """
         if self.later:
             self.pairs = self.later | self.pairs

@@ -41,8 +41,8 @@ class SendAfterSync(Struct, frozen=True):
 
 
 class SendNow(Struct, frozen=True):
-    """A frame that may be sent before the sync because it claims nothing about this node: client
-    transactions, requests and certified data.
+    """A network message that may be sent without waiting for a disk sync, because it promises
+    nothing about this node's state. Examples are forwarded transactions, requests and final blocks.
     """
 
     to: NodeId | None
@@ -94,8 +94,8 @@ class Reply(Struct, frozen=True):
 
 
 class Readable(Struct, frozen=True):
-    """Signals that a quorum read may proceed: the ledger contains every block that was final
-    anywhere when the read was requested.
+    """Signals that a linearizable read may proceed: the local ledger now contains every block that
+    was final on any node when the read was requested.
 
     This needs no sync, because a certified block stays final even if this node loses it.
     """

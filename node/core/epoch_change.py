@@ -1,4 +1,5 @@
-"""Cleans up when an epoch ends, and refuses submissions while this node is a non-voter.
+"""Cleans up when an epoch ends, and refuses client transactions while this node is not in the
+validator set.
 
 Only the ledger and pending transactions carry over into the next epoch. Signatures from validators
 that have left no longer count. `node.core.replica` creates the new engine, and

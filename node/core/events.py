@@ -66,8 +66,9 @@ class PeerFrame(Struct, frozen=True):
 
 
 class Submit(Struct, frozen=True):
-    """A client submits transactions. If `participant` is None, the principal may submit for any
-    bank.
+    """A client's request to submit one or more transactions.
+
+    `participant` is the bank that the client may submit for, or None if it may submit for any bank.
     """
 
     token: int
@@ -83,8 +84,10 @@ class ClientGone(Struct, frozen=True):
 
 
 class ReadAtQuorum(Struct, frozen=True):
-    """A reader waits until the ledger contains every block that was final anywhere at the time of
-    the request. `ClientGone` cancels it.
+    """A request for a linearizable read. It waits until the local ledger contains every block that
+    was final on any node at the time of the request.
+
+    `ClientGone` cancels it.
     """
 
     token: int
@@ -106,14 +109,15 @@ class BodiesChecked(Struct, frozen=True):
 
 
 class Persisted(Struct, frozen=True):
-    """The write batch with this token, and every earlier batch, is durable."""
+    """Reports that a batch of database writes, and every earlier batch, is now durable."""
 
     token: int
 
 
 class Forget(Struct, frozen=True):
-    """Prune old rows that are archived or no longer needed. `pairs` is applied with this step's
-    writes, and None deletes a row.
+    """A request to prune old database rows that are archived or no longer needed.
+
+    `pairs` is applied with this step's writes, and None deletes a row.
     """
 
     pairs: dict[bytes, bytes | None]
@@ -122,8 +126,11 @@ class Forget(Struct, frozen=True):
 
 
 class ClockSet(Struct, frozen=True):
-    """The wall clock is now `ahead_ms` ahead of `now_ms`, for this and all later events. The
-    initial offset is 0.
+    """Reports a new offset between the wall clock and the monotonic clock, for example after the
+    system time was changed.
+
+    The wall clock is `ahead_ms` ahead of `now_ms` for this and all later events. The initial offset
+    is 0.
     """
 
     ahead_ms: int

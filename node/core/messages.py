@@ -94,12 +94,14 @@ class BlockDataResponse(Struct, array_like=True, frozen=True, forbid_unknown_fie
 
 
 class HorizonRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=12):
-    """Requests the receiver's pruning boundary, where a ledger downloaded from it would start."""
+    """Asks a peer for the highest block that it has pruned. A ledger downloaded from that peer
+    would start after this block.
+    """
 
 
 class HorizonResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=13):
-    """The sender's pruning boundary, or None if it is unpruned, with the epoch transitions that
-    lead to the first block above it.
+    """Reports the highest block that the sender has pruned, or None if it has pruned nothing.
+    Includes the validator set changes needed to verify the blocks after it.
     """
 
     horizon: Horizon | None
@@ -107,8 +109,10 @@ class HorizonResponse(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 class OutlinesRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
-    """Requests block outlines from `height` up to at most `last`, as many as fit in one
-    response.
+    """Requests a range of block outlines (blocks without most of their transactions), as many as
+    fit in one response.
+
+    The range starts at `height` and ends no later than `last`.
     """
 
     height: U64
@@ -116,8 +120,10 @@ class OutlinesRequest(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 class BlockOutline(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A block's header, result and outcomes, without most of its transactions. The block hash
-    covers all of it (see `check_outline`).
+    """A compact form of a block for snapshot downloads: its header, execution result and
+    transaction outcomes, without most of the transactions themselves.
+
+    The block hash covers all of it (see `check_outline`).
     """
 
     header: Header
@@ -133,7 +139,8 @@ class BlockOutline(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class Outlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
-    """A range of block outlines. Empty if the sender has no final block at the requested height.
+    """A response with a range of block outlines (blocks without most of their transactions). Empty
+    if the sender has no final block at the requested height.
 
     The certificate is for the last block. It is None if that block is the requested `last` and is
     covered by a later block's certificate.
@@ -149,8 +156,10 @@ class Outlines(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class StateRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=7):
-    """Requests chunk `number` of the state after block `height`. If both are 0, requests the first
-    chunk of the state after the last final block.
+    """Requests one chunk of the state snapshot taken at a given block height.
+
+    If `height` and `number` are both 0, it requests the first chunk of a snapshot at the last final
+    block.
     """
 
     height: U64
@@ -158,8 +167,10 @@ class StateRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class StateChunk(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
-    """One chunk of a state snapshot: rows of accounts, records and expiry windows, each sent once,
-    in the sender's order.
+    """One chunk of a state snapshot, containing database rows of the ledger state.
+
+    The rows are accounts, other state records and expiry window entries. Each is sent once, in the
+    sender's order.
     """
 
     height: U64
@@ -198,8 +209,10 @@ class RetryLater(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class BelowSnapshot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=11):
-    """A response to `BlocksRequest` or `OutlinesRequest`: the sender has the requested data only from
-    height `whole_from` onward.
+    """Tells a peer that the sender does not store the requested blocks, and gives the lowest height
+    that it can serve.
+
+    This is a response to `BlocksRequest` or `OutlinesRequest`.
     """
 
     height: U64

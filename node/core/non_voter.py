@@ -1,5 +1,5 @@
-"""A no-op consensus engine for a non-voter: a removed validator, a new bank, or a spare that is
-waiting for its epoch.
+"""A no-op consensus engine for a node outside the validator set: a removed validator, or a new or
+replacement validator that has not been activated yet.
 
 It signs and orders nothing. The replica follows certified blocks like an observer, and switches to
 a real engine as soon as a block opens an epoch that includes this node.

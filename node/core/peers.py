@@ -1,4 +1,5 @@
-"""Tracks the connected peers, which of them are validators, and which may have final blocks.
+"""Tracks the connected peers, including which of them are validators and which can be asked for
+final blocks.
 
 The lists are updated when connections change, because they are read after every event.
 """

@@ -20,7 +20,8 @@ class Store(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Return those of `keys` that definitely have no row, using a cheap bulk check.
+        """Return the given keys that definitely do not exist in the database, using a fast bulk
+        check.
 
         All keys must be in one table. The remaining keys may or may not have a row; use `get` to
         find out.
@@ -28,8 +29,10 @@ class Store(Protocol):
         ...
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """Return the rows that can be read cheaply in bulk for `keys`, which must be in one table.
-        Keys missing from the result may still have a row.
+        """Fetch several rows with one fast, best-effort bulk read. A key that is missing from the
+        result may still exist in the database.
+
+        All keys must be in one table.
         """
         ...
 
@@ -62,8 +65,11 @@ class VoteSigner(Protocol):
 
 
 class CheckpointSigner(Protocol):
-    """Signs checkpoints with the node's BLS key. The signed content derives from the certified
-    ledger, and each share is persisted before it is sent.
+    """Signs ledger checkpoints with the node's BLS key. The validators' signatures are later
+    aggregated into one.
+
+    The signed content derives from the certified ledger, and each signature share is persisted
+    before it is sent.
     """
 
     @property
@@ -79,8 +85,10 @@ class CheckpointSigner(Protocol):
 
 
 class GuardRecord(Protocol):
-    """The copy of the double-sign guard's record that is stored next to the vote key. The
-    database's copy becomes durable first.
+    """Read access to the file copy of this validator's signing history, which prevents double
+    signing. The file is stored next to the signing key.
+
+    The database has a second copy, which becomes durable first.
     """
 
     def read(self) -> bytes | None:

@@ -57,7 +57,8 @@ def setup_of(ledger: Ledger, me: NodeId) -> engine_api.Setup:
 
 
 def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> engine_api.Restored:
-    """Load the engine's persisted state, and pass its non-final blocks to `judging` as well.
+    """Load the consensus engine's saved state from the database, and give its non-final blocks to
+    the proposal validator.
 
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
     """
@@ -125,8 +126,8 @@ def guard_fault(
 
 
 def no_longer_pending(ledger: Ledger) -> dict[bytes, bytes | None]:
-    """Return deletions for the blocks that were persisted before a vote and have since been
-    finalized or superseded.
+    """Return the database deletions that remove saved proposals that are no longer needed, because
+    a block at their height has become final.
     """
     rows = list(ledger.store.scan(schema.PENDING))
     final = ledger.height
@@ -143,8 +144,10 @@ def next_epoch(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:
 
 
 def guard_to_repeat(ledger: Ledger, guard: GuardRecord) -> bytes | None:
-    """Return the database's guard record if a crash left the guard file behind it, or None. The
-    caller must write it to the guard file first.
+    """Return the database's copy of the signing history if a crash left the double-sign guard's
+    file out of date. Otherwise return None.
+
+    The caller must write it to that file before sending any message.
     """
     in_database = ledger.store.get(schema.GUARD)
     return in_database if guard.read() != in_database else None

@@ -1,5 +1,5 @@
-"""The observer node used by regulators. `monitor` monitors the re-execution of every block, and
-`http_app` serves the read-only API.
+"""The observer: a read-only node with which a regulator re-executes and verifies every block.
 
-An observer has no key for voting or submitting transactions.
+`monitor` reports on the re-execution, and `http_app` serves the read-only API. An observer has no
+key for voting or submitting transactions.
 """

@@ -11,8 +11,9 @@ from tallystick.node.api.routes import observer_routes
 
 
 def make_observer_app(parts: ApiParts) -> web.Application:
-    """Create the observer's web application. Raises `InvariantError` if `parts` includes a
-    submitter.
+    """Create the observer's read-only web application.
+
+    Raises `InvariantError` if `parts` includes a transaction submitter.
     """
     invariant(parts.submitter is None, "an observer must not be given a transaction submitter")
     invariant(parts.audit is not None, "an observer was created without an audit status provider")

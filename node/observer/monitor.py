@@ -21,7 +21,9 @@ _log = structlog.get_logger("observer")
 
 
 class FollowingStatus(Protocol):
-    """The fields of the follower's status that the observer reads."""
+    """The status of an observer's block re-execution, limited to the fields that the monitor
+    reads.
+    """
 
     @property
     def height(self) -> int: ...
@@ -45,13 +47,17 @@ class ObserverStatus:
 
 
 class Observer:
-    """Monitors the follower and reports its lag and divergence to the API and the log."""
+    """Monitors an observer node. It reports to the API and the log how far the node lags behind the
+    network, and whether re-executing a block gave a different result than the validators'.
+    """
 
     def __init__(
         self, status: Callable[[], FollowingStatus], clock: Callable[[], int], lag_alarm_ms: int
     ) -> None:
-        """Create the monitor. `status` must come directly from the follower, so that `halted` is
-        set only by a divergence.
+        """Create the monitor with a status source, a clock and the lag threshold for alerts.
+
+        `status` must come directly from the observer's state machine (`Follower`), so that `halted`
+        is set only by a divergence.
         """
         self._status = status
         self._clock = clock
@@ -93,8 +99,11 @@ class Observer:
             )
 
     async def wait_for_fatal_halt(self, wait_halted: Callable[[], Awaitable[str]]) -> str:
-        """Wait for a halt that must end the process, and return its reason. A divergence is logged
-        instead, and this call then never returns.
+        """Wait until the observer halts with an error that must end the process, and return the
+        reason.
+
+        If it halts because its execution diverged from the certified blocks, the divergence is
+        logged and this call never returns, so the process keeps running.
         """
         sentence = await wait_halted()
         divergence = self.findings().divergence

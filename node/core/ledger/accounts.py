@@ -36,7 +36,9 @@ decode_row: Callable[[bytes], AccountRow] = msgspec.msgpack.Decoder(AccountRow).
 
 
 def leaves_of(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[bytes, bytes]:
-    """Return the state map leaf hash of each account, keyed by key hash."""
+    """Return each account's leaf hash in the state Merkle tree, indexed by the hash of the
+    account's key.
+    """
     return blinded_leaves(
         [(account_key(name), row.value, row.seed, row.height) for name, row in rows]
     )
@@ -52,8 +54,9 @@ class Accounts:
         row: Callable[[bytes], bytes | None],
         rows: Callable[[set[bytes]], dict[bytes, bytes]] = lambda _: {},
     ) -> None:
-        """Create the cache. `row` reads one certified row, durable or not, and `rows` reads several
-        in bulk.
+        """Create an empty account cache on top of the given database read functions.
+
+        `row` reads one certified row, durable or not, and `rows` reads several in bulk.
         """
         self._row = row
         self._rows = rows
@@ -96,8 +99,10 @@ class Accounts:
         return None if stored is None else decode_row(stored)
 
     def update(self, changed: Mapping[bytes, Account]) -> None:
-        """Update the cache with the accounts that a final block changed. An account that also
-        changed in another recent block is promoted to the cache of busy accounts.
+        """Update the cache with the accounts that a final block changed.
+
+        An account that also changed in another recent block is promoted to the cache of frequently
+        used accounts.
         """
         busy, once, read = self._busy, self._changed, self._read
         self._fetched = {}

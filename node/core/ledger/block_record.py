@@ -25,8 +25,11 @@ class BlockRecord(Struct, array_like=True, frozen=True):
 
 
 class BlockRecord2(BlockRecord, frozen=True):
-    """A stored block with separate AML findings, to which its outcomes only commit. Used at
-    protocol level 2 and above if any rule ran.
+    """A stored block that also includes the anti-money-laundering (AML) findings for each
+    transaction.
+
+    The transaction outcomes contain only commitments to the findings. This format is used at
+    protocol level 2 and above if any AML rule ran.
     """
 
     findings: tuple[bytes, ...]
@@ -57,8 +60,10 @@ def record_of(
     outcomes: Sequence[bytes],
     findings: Sequence[bytes],
 ) -> BlockRecord:
-    """Build the stored form of an executed block. Without separate findings, it uses the format
-    that earlier releases can also read.
+    """Build the database record of an executed block.
+
+    A block without separately stored AML findings uses the format that earlier releases can also
+    read.
     """
     parts = header, result, certificate, bodies, tuple(outcomes)
     return BlockRecord2(*parts, tuple(findings)) if any(findings) else BlockRecord(*parts)
@@ -73,7 +78,9 @@ def findings_on(record: BlockRecord, index: int) -> bytes:
 
 
 def own_outcomes(record: BlockRecord) -> tuple[bytes, ...]:
-    """Return the outcomes of the block's own transactions, excluding those of earlier held
-    payments.
+    """Return the outcomes of the transactions in this block.
+
+    A block can also record the outcomes of payments that earlier blocks held for review. Those are
+    excluded.
     """
     return record.outcomes[: len(record.bodies)]

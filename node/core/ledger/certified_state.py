@@ -1,8 +1,9 @@
-"""The ledger state after the last final block: accounts, records, used ids, expiry windows and the
-state map, whose root validators certify.
+"""The ledger state as of the last final block, including accounts, used idempotency keys and the
+Merkle tree whose root the validators sign.
 
-This module decides which parts stay in memory. Execution is in `contracts`, and non-final blocks
-are in `node.core.ledger.speculative_state`.
+It also contains the other state records and the expiry windows, which group transactions by
+deadline. This module decides which parts stay in memory. Execution is in `contracts`, and non-final
+blocks are in `node.core.ledger.speculative_state`.
 """
 
 from collections.abc import Callable, Mapping
@@ -41,7 +42,10 @@ class CertifiedState:
     __slots__ = ("_records", "_rows", "_without_id", "account", "accounts", "ids", "map", "taken", "windows")  # fmt: skip
 
     def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
-        """Create an empty state. See `TakenIds` for `highest` and `reserved_ms`."""
+        """Create an empty ledger state on top of the database.
+
+        See `TakenIds` for `highest` and `reserved_ms`.
+        """
         self._rows = rows
         self.map = StateMap()
         self.accounts = Accounts(rows.get, rows.found)
@@ -66,35 +70,43 @@ class CertifiedState:
         return self.map.root
 
     def record(self, key: bytes) -> bytes | None:
-        """Return the state record stored under `key`, or None."""
+        """Return the value stored under `key` in the ledger state, or None if there is none.
+        Accounts are stored separately.
+        """
         found = self._records.get(key)
         return found if found is not None else self._rows.get(schema.RECORD + key)
 
     def place_of(self, key: bytes) -> tuple[bytes, int, int] | None:
-        """Return (digest, height, index) of the transaction that consumed this account ‖ id, or
-        None.
+        """Return the digest, block height and index of the transaction that used an idempotency
+        key, or None if the key is unused.
+
+        `key` is the account followed by the transaction's id.
         """
         stored = self._rows.get(schema.TAKEN + key)
         return None if stored is None else (stored[:32], *schema.place_in(stored, 32)[:2])
 
     def place_ended(self, digest: bytes) -> tuple[int, int] | None:
-        """Return (height, index) of the final outcome of a held payment, or None."""
+        """Return the block height and index at which a payment held for review was resolved, or
+        None if it has not been.
+        """
         stored = self._rows.get(schema.ENDED + digest)
         return None if stored is None else schema.place_in(stored, 0)[:2]
 
     def was_rejected_without_id(self, body_id: bytes) -> bool:
-        """Return whether the transaction was rejected without consuming its id. It cannot be
-        ordered again, although the id remains available.
+        """Return whether the transaction was rejected in a block without using up its idempotency
+        key. The same transaction cannot be included again, but another one may use the key.
         """
         return body_id in self._without_id
 
     def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
-        """Return the subset of `body_ids` that were rejected without consuming their id."""
+        """Return the given transactions that were rejected in a block without using up their
+        idempotency keys.
+        """
         return self._without_id.keys() & body_ids
 
     def place_rejected_without_id(self, body_id: bytes) -> tuple[int, int] | None:
-        """Return (height, index) of a transaction that was rejected without consuming its id, or
-        None.
+        """Return the block height and index of a transaction that was rejected without using up its
+        idempotency key, or None if there is no such transaction.
         """
         stored = self._rows.get(schema.REJECTED + body_id)
         return None if stored is None else schema.place_in(stored, 0)[:2]
@@ -111,12 +123,13 @@ class CertifiedState:
         self.windows.follow()
 
     def load_map(self) -> None:
-        """Build the state map from the stored accounts and records."""
+        """Build the state Merkle tree from the accounts and other state entries in the database."""
         self.map.load(leaves_in(self._rows.store, lambda _, stored: decode_row(stored)))
 
     def load(self, time_ms: int) -> None:
-        """Load the remaining in-memory state. `time_ms` is the timestamp of the last final
-        block.
+        """Load the in-memory state other than the Merkle tree from the database at startup.
+
+        `time_ms` is the timestamp of the last final block.
         """
         # Decode it now. Otherwise a record that this release cannot read would stop the network
         # later, at the next validator set change.
@@ -158,8 +171,8 @@ class CertifiedState:
         self.windows.prepare()
 
     def _remember(self, records: Mapping[bytes, bytes | None]) -> None:
-        """Cache the changed records and evict the deleted ones, whose deletion is visible in the
-        rows.
+        """Update the in-memory cache with the state entries that a block changed, and evict the
+        ones that it deleted.
         """
         for key, value in records.items():
             if value is None:
@@ -184,8 +197,8 @@ class CertifiedState:
 
 
 def rows_and_leaves(changes: BlockResult, height: int) -> tuple[Pairs, dict[bytes, bytes | None]]:
-    """Return the database rows and state map leaves for everything that a block changed. None marks
-    a deletion.
+    """Return the database writes and the Merkle tree updates for a block's state changes. A value
+    of None marks a deletion.
     """
     rows: Pairs = {}
     accounts: list[tuple[bytes, AccountRow]] = []

@@ -1,5 +1,5 @@
-"""This node's chain of final blocks: the last block, the history tree of all block hashes, and the
-height at which stored blocks start.
+"""This node's chain of final blocks: the latest block, a Merkle tree of all block hashes, and the
+height of the oldest stored block.
 
 Old blocks may have been pruned, or never stored if the node joined from a snapshot
 (`node.core.ledger.pruning_boundary`).
@@ -53,10 +53,11 @@ class FinalBlocks:
         return None if stored is None else BLOCK_RECORD.decode(stored)
 
     def load(self, final: bytes) -> BlockRecord | None:
-        """Load and return the last final block, which the `schema.FINAL` row identifies. Return
-        None at height 0.
+        """Load the last final block from the database and return it, or return None if the chain
+        has no blocks yet.
 
-        Raises `OperationalError` if the stored block hashes do not lead to that block.
+        `final` is the value of the `schema.FINAL` row, which identifies that block. Raises
+        `OperationalError` if the stored block hashes do not lead to that block.
         """
         self.height, self.link = Height(int.from_bytes(final[:8], "big")), Link(final[8:40])
         record = self.get(self.height)
@@ -84,9 +85,7 @@ class FinalBlocks:
         self.certificate, self.time_ms = certificate, header.time_ms
 
     def forget(self, moved: Horizon) -> None:
-        """Advance the pruning boundary, because the blocks up to it are being deleted from the
-        database.
-        """
+        """Record that the blocks up to the given boundary are being pruned from the database."""
         self.horizon = moved
         self.history.forget(moved.first)
         self.whole_from = max(self.whole_from, moved.first)

@@ -53,7 +53,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Ledger:
-    """One node's copy of the ledger for one lane."""
+    """One node's copy of the ledger: the final blocks, the resulting state, and executed blocks
+    that are not final yet.
+
+    A ledger belongs to one lane (consensus group).
+    """
 
     def __init__(self, genesis: Genesis, store: Store) -> None:
         """Load the ledger from the database, or initialize it if the database is empty.
@@ -156,8 +160,8 @@ class Ledger:
         return link == self.link or link in self.layers
 
     def parent_of(self, link: Link) -> tuple[int, int]:
-        """Return (height, time_ms) of the block with hash `link`, which must be the last final
-        block or a layer.
+        """Return the height and timestamp of the block with the given hash. It must be the last
+        final block or an executed block that is not final yet.
         """
         if link == self.link:
             return self.height, self.time_ms
@@ -165,8 +169,8 @@ class Ledger:
         return header.height, header.time_ms
 
     def epoch_after(self, link: Link) -> Epoch:
-        """Return the epoch of a child of the block with hash `link`, which must be the last final
-        block or a layer.
+        """Return the epoch of the block that would follow the given block. The given block must be
+        the last final block or an executed block that is not final yet.
         """
         if link == self.link:
             return self.members.epoch
@@ -189,7 +193,9 @@ class Ledger:
         return LayeredState(self.state, None if link == self.link else self.layers[link])
 
     def history_root_after(self, link: Link) -> bytes:
-        """Return the history root for the header of a child of the block `link`."""
+        """Return the Merkle root of all block hashes up to and including the given block. The next
+        block's header contains this root.
+        """
         return self.blocks.history.root_with([tree_leaf(each) for each in self._links_to(link)])
 
     def _links_to(self, link: Link) -> list[Link]:
@@ -210,7 +216,8 @@ class Ledger:
     def execute(
         self, parent: Link, time_ms: int, proposer: NodeId, bodies: Sequence[CheckedBody]
     ) -> Layer:
-        """Execute a block on top of `parent`, and store and return it as a layer.
+        """Execute a block on top of its parent and return the result, which is kept in memory until
+        the block is finalized or discarded.
 
         The same arguments produce the same block hash on every node and in every release.
         """
@@ -267,8 +274,8 @@ class Ledger:
     # -- Finalization ------------------------------------------------------------------------------
 
     def apply(self, link: Link, certificate: Certificate) -> Layer:
-        """Finalize and return the layer directly above the certified state. Its rows are written
-        with the next write batch.
+        """Finalize the executed block that directly follows the last final block, and return it.
+        Its changes are persisted with the next database write batch.
         """
         layer = self.layers[link]
         invariant(layer.parent is None, "a block became final before its parent", link=link)
@@ -309,8 +316,8 @@ class Ledger:
         return layer
 
     def apply_up_to(self, certificate: Certificate) -> list[Layer]:
-        """Finalize the certified layer and all layers below it, and return them in ascending
-        order.
+        """Finalize the block that a quorum certificate is for, along with its non-final ancestors,
+        and return them oldest first.
         """
         path: list[Link] = []
         layer: Layer | None = self.layers[certificate.link]
@@ -320,10 +327,10 @@ class Ledger:
         return [self.apply(link, certificate) for link in reversed(path)]
 
     def forget(self, pairs: Pairs, read_at: int) -> None:
-        """Apply pruning changes with the next write batch. `read_at` is the height at which `pairs`
-        was computed.
+        """Delete pruned rows as part of the next database write batch.
 
-        Rows of ids that have been reused since then are kept.
+        `read_at` is the height at which `pairs` was computed. Rows of idempotency keys that have
+        been reused since then are kept.
         """
         pairs = self.state.ids.without_retaken(pairs, read_at)
         self.rows.unsaved.update(pairs)

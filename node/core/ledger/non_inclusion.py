@@ -46,7 +46,9 @@ access the ledger, so it may run on another thread, one call at a time.
 
 @dataclass(frozen=True, slots=True)
 class _Sorted:
-    """The sorted entries of a closed window and their Merkle tree."""
+    """The sorted list of all ordered transactions whose deadlines fall in one past time window, and
+    its Merkle tree.
+    """
 
     entries: list[bytes]
     tree: Tree
@@ -63,10 +65,11 @@ class Absences:
     def prove(
         self, account: bytes, id_: bytes, digest: bytes, valid_until_ms: int, block: BlockProof
     ) -> Finish:
-        """Return a function that builds the non-inclusion proof as of the last final block, whose
-        proof is `block`.
+        """Return a function that builds a proof that a payment was never included in any block, up
+        to the last final one.
 
-        Raises `Refused(NOT_FOUND)` if the window is still open. The returned function raises
+        `block` is the proof of the last final block. Raises `Refused(NOT_FOUND)` if the expiry
+        window that covers the payment's deadline is still open. The returned function raises
         `Refused(ALREADY_ORDERED)`, with the body id, if the window contains the digest.
         """
         ledger = self._ledger
@@ -103,7 +106,9 @@ class Absences:
         return finish
 
     def _rows(self, start_ms: int, count: int) -> list[bytes]:
-        """Return the stored rows of an expiry window."""
+        """Return the database rows that list the ordered transactions whose deadlines fall in one
+        time window.
+        """
         rows: list[bytes] = []
         while count > 0:
             row = self._ledger.rows.get(schema.consumed_row(start_ms, len(rows)))

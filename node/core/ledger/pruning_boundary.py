@@ -1,10 +1,10 @@
-"""The pruning boundary (`Horizon`): the highest deleted block, and a summary of the history tree up
-to it.
+"""The pruning boundary: the highest block that this node has deleted, plus the Merkle hashes needed
+to keep proving the chain's history without the deleted blocks.
 
-Pruning advances the boundary, and a node that joins from a snapshot starts at another node's
-boundary. That node need not be trusted, because the next block commits to the boundary block in
-`parent_link` and to the history in `history_root`. `node.maintenance.prune.pruner` decides what may be
-deleted.
+Pruning advances the boundary (`Horizon`), and a node that joins from a snapshot starts at another
+node's boundary. That node need not be trusted, because the next block commits to the boundary block
+in `parent_link` and to the history in `history_root`. `node.maintenance.prune.pruner` decides what
+may be deleted.
 """
 
 from collections.abc import Callable, Sequence
@@ -73,16 +73,16 @@ def first_of(store: Store) -> int:
 
 
 def whole_from(store: Store) -> int:
-    """Return the lowest height at which blocks are stored with their transactions. Blocks below it
-    are outlines.
+    """Return the lowest height from which this node stores complete blocks. Older blocks are either
+    pruned or stored without most of their transactions.
     """
     stored = store.get(schema.WHOLE_FROM)
     return max(first_of(store), int.from_bytes(stored or b"", "big"))
 
 
 def history_of(store: Store) -> Log:
-    """Build the history tree from the stored block hashes above the pruning boundary. Raises
-    `OperationalError` if one is missing.
+    """Rebuild the Merkle tree of block hashes from the database, starting after the last pruned
+    block. Raises `OperationalError` if a hash is missing.
     """
     horizon = horizon_of(store)
     history = Log() if horizon is None else Log((), horizon.first, horizon.peaks)
@@ -98,8 +98,11 @@ def history_of(store: Store) -> Log:
 
 
 def windows_from(store: Store) -> tuple[int, int]:
-    """Return (window start in ms, row number) of the oldest stored expiry window row, or (0, 0) if
-    none have been pruned.
+    """Return how far the index of transactions by deadline has been pruned, or (0, 0) if it has
+    never been pruned.
+
+    The index is divided into expiry windows. The result is the window start time in milliseconds
+    and the row number of the oldest row that is still stored.
     """
     stored = store.get(schema.WINDOWS_FROM)
     return (0, 0) if stored is None else schema.row_in(stored)
@@ -119,8 +122,10 @@ def moved(
 
 
 def without_retaken(pairs: Pairs, read_at: int, row: Callable[[bytes], bytes | None]) -> Pairs:
-    """Return the deletions in `pairs`, except those of ids that a block above `read_at` has
-    reused.
+    """Filter a set of pruning deletions so that it does not delete idempotency keys that were
+    reused after the set was computed.
+
+    `read_at` is the block height at which `pairs` was computed.
     """
 
     def is_retaken(key: bytes) -> bool:

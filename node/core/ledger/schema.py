@@ -88,7 +88,8 @@ def height_in(key: bytes) -> int:
 
 
 def consumed_row(start_ms: int, number: int) -> bytes:
-    """Return the key of an expiry window's row.
+    """Return the database key of one row in the list of transactions whose deadlines fall in a
+    given time window.
 
     Rows are numbered from 0 so that each can be read by key, because an encrypted store does not
     preserve key order.

@@ -28,7 +28,9 @@ from tallystick.node.core.ports import Pairs
 
 
 class StateBelow(Protocol):
-    """The part of the certified state that layers read."""
+    """The read interface to the finalized ledger state, used when executing blocks that are not
+    final yet.
+    """
 
     def account(self, account: bytes) -> Account | None: ...
 
@@ -81,8 +83,10 @@ class Layer:
 
 
 class LayeredState:
-    """A `contracts.StateReader` that searches the non-final layers, newest first, and then the
-    certified state.
+    """A read-only view of the ledger state that includes the changes of non-final blocks. Lookups
+    check those blocks first, newest to oldest, and then the finalized state.
+
+    Implements `contracts.StateReader`.
     """
 
     __slots__ = ("_base", "_changes", "_times_ms")
@@ -133,8 +137,8 @@ class LayeredState:
 
 
 def descendants_of(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
-    """Return the layers that descend from the newly final block, with parents before their
-    children.
+    """Return the executed, non-final blocks that descend from the newly final block, with parents
+    before their children.
     """
     kept: dict[Link, Layer] = {}
     for link, layer in layers.items():

@@ -1,8 +1,8 @@
-"""Loads the stored state at startup, turning every account and record into a leaf of the state map.
+"""Reads the ledger state from the database at startup in order to rebuild the state Merkle tree.
 
-Rows are read in small groups in disk order, so startup needs little more memory than normal
-operation. `node.core.ledger.ledger` and `node.maintenance.verify.chain_checks` compare the resulting root with
-the last certified one.
+Every account and state record becomes a leaf. Rows are read in small groups in disk order, so
+startup needs little more memory than normal operation. `node.core.ledger.ledger` and
+`node.maintenance.verify.chain_checks` compare the resulting root with the last certified one.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,7 +26,8 @@ TOGETHER: Final = 256
 def leaves_in(
     store: Store, take: Callable[[bytes, bytes], AccountRow]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key hash, leaf hash) for every account and record, in no particular order.
+    """Yield the Merkle leaf of every account and other state entry in the database, as (key hash,
+    leaf hash) in no particular order.
 
     `take` is called with each account's id and stored row, and returns the decoded row.
     """

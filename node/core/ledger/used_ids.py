@@ -15,7 +15,10 @@ from tallystick.node.core.ports import Pairs
 
 
 class TakenIds:
-    """The used ids of one certified ledger. Each key is account ‖ id (52 bytes)."""
+    """The idempotency keys that transactions in final blocks have used.
+
+    Each key is the account followed by the transaction's id, 52 bytes in total.
+    """
 
     __slots__ = ("_absent", "_highest", "_lacking", "_reserved_ms", "_retaken_up_to", "_row", "began_ms")  # fmt: skip
 
@@ -45,8 +48,10 @@ class TakenIds:
         """No executed block above this height has reused an id."""
 
     def taken_by(self, key: bytes, since_ms: int = 0) -> bytes | None:
-        """Return the digest of the transaction that consumed `key` in a certified block at or after
-        `since_ms`, or None.
+        """Return the digest of the final transaction that used this idempotency key, or None if the
+        key is unused.
+
+        A use in a block older than `since_ms` is ignored.
         """
         if key in self._absent:
             return None
@@ -61,7 +66,9 @@ class TakenIds:
         return stored[:32]
 
     def taken(self, keys: AbstractSet[bytes], since_ms: int = 0) -> dict[bytes, bytes]:
-        """Return the `id_conflict_message` digest for each of `keys` that has been consumed."""
+        """Look up several idempotency keys, and map each used key to the digest of the transaction
+        that used it.
+        """
         asked = {schema.TAKEN + key: key for key in keys - self._absent}
         if not asked:
             return {}
@@ -72,22 +79,24 @@ class TakenIds:
         return {key: digest for key, digest in found.items() if digest is not None}
 
     def watch(self, keys: AbstractSet[bytes]) -> dict[bytes, bytes]:
-        """Look up the keys of transactions that are entering the mempool, like `taken`, and cache
-        the unused ones until `unwatch` is called.
+        """Look up the idempotency keys of transactions that are entering the mempool, and return
+        the used ones with their transaction digests.
+
+        The unused keys are cached until `unwatch` is called.
         """
         found = self.taken(keys)
         self._absent |= keys - found.keys()
         return found
 
     def unwatch(self, keys: Iterable[bytes]) -> None:
-        """Remove keys from the cache of unused keys, because their transactions have left the
-        mempool or have just consumed them.
+        """Stop caching these idempotency keys as unused, because their transactions have left the
+        mempool or have just become final.
         """
         self._absent.difference_update(keys)
 
     def may_be_retaken(self, time_ms: int) -> bool:
-        """Return whether an id consumed by a block at `time_ms` may have been reused by a later
-        block.
+        """Return whether an idempotency key that was used at the given time may since have expired
+        and been reused by another transaction.
 
         The result is False only if this process has itself executed every block that could have
         reused it. Safe to call from any thread.
@@ -95,8 +104,10 @@ class TakenIds:
         return self._retaken_up_to > 0 or time_ms + self._reserved_ms < self.began_ms
 
     def without_retaken(self, pairs: Pairs, read_at: int) -> Pairs:
-        """Return the deletions in `pairs`, which were computed at height `read_at`, except those of
-        ids that have been reused since.
+        """Filter a set of pruning deletions so that it does not delete idempotency keys that were
+        reused after the set was computed.
+
+        `read_at` is the block height at which `pairs` was computed.
         """
         if self._retaken_up_to <= read_at:
             return pairs

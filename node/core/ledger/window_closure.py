@@ -1,10 +1,11 @@
-"""Provides the entries of a closing expiry window in sorted order. The database stores them in the
-order in which they were consumed.
+"""Sorts the transactions of an expiry window, which is the set of ordered transactions whose
+deadlines fall in one time period. When the period ends, the sorted list is hashed into a Merkle
+tree for non-inclusion proofs.
 
-A block writes one row for each window in which it consumed an id. A window's rows are numbered, so
-each can be read by key. After every final block, a few more rows of the oldest open window are
-loaded into buckets by first byte, and each bucket is sorted on demand. Closing a window therefore
-never delays a block for long.
+The database stores a window's entries in execution order. A block writes one row for each window in
+which it consumed an id. A window's rows are numbered, so each can be read by key. After every final
+block, a few more rows of the oldest open window are loaded into buckets by first byte, and each
+bucket is sorted on demand. Closing a window therefore never delays a block for long.
 
 Only that one window is held in memory. The contracts decide when a window closes.
 """
@@ -34,18 +35,24 @@ Read = Callable[[bytes], bytes | None]
 
 
 def entries_of(joined: bytes) -> Iterator[bytes]:
-    """Yield the entries of one row, in stored order."""
+    """Split a database row into its fixed-size entries, one per transaction, and yield them in
+    stored order.
+    """
     return (joined[at : at + ENTRY_BYTES] for at in range(0, len(joined), ENTRY_BYTES))
 
 
 def window_keys_before(start_ms: int, keys: Iterable[bytes]) -> list[bytes]:
-    """Return those of `keys` that are record keys of windows starting before `start_ms`."""
+    """Select the ledger state keys that belong to expiry windows (groups of transactions by
+    deadline) starting before the given time.
+    """
     first, end = window_key(0), window_key(start_ms)
     return [key for key in keys if first <= key < end and len(key) == len(end)]
 
 
 class WindowEntries:
-    """The entries of one expiry window that have been loaded so far."""
+    """The transactions whose deadlines fall in one time window, loaded incrementally from the
+    database and sorted on demand.
+    """
 
     __slots__ = ("_buckets", "_unsorted", "count", "rows", "running")
 
@@ -57,7 +64,9 @@ class WindowEntries:
         self._unsorted: set[int] = set()
 
     def add(self, row: bytes) -> None:
-        """Add the window's next row, which consists of entries of `ENTRY_BYTES` each."""
+        """Add the transaction entries from the next database row. Each entry is `ENTRY_BYTES`
+        long.
+        """
         buckets = self._buckets
         for entry in entries_of(row):
             buckets[entry[0]].append(entry)
@@ -67,8 +76,11 @@ class WindowEntries:
         self.running = next_running(self.running, row)
 
     def between(self, begin: int, end: int, above: Sequence[bytes] = ()) -> list[bytes]:
-        """Return the slice [`begin`, `end`) of the sorted entries, including the entries in the
-        extra rows `above`.
+        """Return the transaction entries from index `begin` up to, but not including, `end` in
+        sorted order.
+
+        The entries in the extra rows `above`, which come from non-final blocks, are sorted in as
+        well.
         """
         beside: dict[int, list[bytes]] = {}
         for row in above:
@@ -92,8 +104,10 @@ class WindowEntries:
 
 
 class Windows:
-    """Loads the entries of expiry windows that are about to close. `record` and `row` read from the
-    certified ledger.
+    """Preloads and sorts the transactions whose deadlines fall in the oldest open time window, so
+    that closing the window does not delay a block.
+
+    `record` and `row` read from the certified ledger.
     """
 
     def __init__(self, record: Read, row: Read) -> None:
@@ -103,8 +117,10 @@ class Windows:
         self.oldest_ms = 0
 
     def follow(self) -> None:
-        """Discard the entries of closed windows. Call this whenever the windows' certified marker
-        record changes.
+        """Free the cached transactions of deadline windows that have closed.
+
+        Call this whenever the state record that identifies the oldest open window changes in a
+        final block.
         """
         stored = present(self._record(WINDOWS_KEY), "the expiry windows' marker record is missing")
         self.oldest_ms = WINDOWS_MARK.decode(stored).oldest_ms
@@ -115,8 +131,8 @@ class Windows:
         }
 
     def prepare(self) -> None:
-        """Preload a few more rows of the window that closes next. Call this after each final
-        block.
+        """Preload a few more database rows for the next deadline window to close, to spread the
+        work over many blocks. Call this after each final block.
         """
         if self._record(window_key(self.oldest_ms)) is not None:
             self._read(self.oldest_ms, ROWS_PREPARED_MAX)
@@ -124,11 +140,12 @@ class Windows:
     def consumed(
         self, start_ms: int, begin: int, end: int, above: Sequence[bytes], opened: OpenWindow
     ) -> list[bytes]:
-        """Return a sorted slice of a closing window's entries, as `contracts.StateReader.consumed`
-        specifies.
+        """Return a slice of the sorted list of transactions whose deadlines fall in the time window
+        that is being closed.
 
-        `above` contains the rows of non-final blocks, oldest first. The entries are verified
-        against `opened`, the window's record, which commits to all of its rows.
+        See `contracts.StateReader.consumed`. `above` contains the rows of non-final blocks, oldest
+        first. The entries are verified against `opened`, the window's record, which commits to all
+        of its rows.
         """
         entries = self._read(start_ms, None)
         running, count = entries.running, entries.count
@@ -145,8 +162,11 @@ class Windows:
         return entries.between(begin, end, above)
 
     def _read(self, start_ms: int, rows_max: int | None) -> WindowEntries:
-        """Load up to `rows_max` more certified rows of a window, or all of them if it is None, and
-        return the entries loaded so far.
+        """Load more of a deadline window's transactions from the database, and return all that have
+        been loaded so far.
+
+        At most `rows_max` rows are read, or all remaining rows if it is None. Only rows of final
+        blocks are read.
         """
         entries = self._entries.get(start_ms)
         if entries is None:

@@ -26,14 +26,18 @@ class Rows:
         return self.unsaved[key] if key in self.unsaved else self.store.get(key)
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """Read in bulk the rows that are cheap to fetch among `keys`, which must be in one table.
-        See `Store.found`.
+        """Prefetch rows from the database with one best-effort bulk read. A key that is missing
+        from the result may still exist.
+
+        All keys must be in one table. See `Store.found`.
         """
         return self.store.found(keys.difference(self.unsaved))
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Return those of `keys`, which must be in one table, that definitely have no row. See
-        `Store.lacking`.
+        """Return the given keys that definitely do not exist, either in the database or in the
+        write buffer.
+
+        All keys must be in one table. See `Store.lacking`.
         """
         return self.store.lacking(keys).difference(self.unsaved)
 

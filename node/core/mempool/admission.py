@@ -44,8 +44,10 @@ class BodyChecker:
         return self.check_all([raw], [id_of(raw)])[0]
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId]) -> list[BodyVerdict]:
-        """Verify several raw transactions, whose body ids are `ids`. Work that transfers have in
-        common is done in bulk.
+        """Verify several raw transactions and return a result for each. The digests of transfers
+        are computed in bulk for speed.
+
+        `ids` contains the body id of each transaction.
         """
         digests = self._digester.of_transfers(raws)
         return [
@@ -54,8 +56,10 @@ class BodyChecker:
         ]
 
     def _verdict(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
-        """Verify one transaction. `digest` is its precomputed digest if `raw` is known to be
-        canonical, and None otherwise.
+        """Verify one transaction's encoding, fields and signatures, and return either the decoded
+        transaction or the reason why it is invalid.
+
+        `digest` is its precomputed digest if `raw` is known to be canonical, and None otherwise.
         """
         try:
             transaction = decode(raw) if digest is None else decode_canonical(raw)

@@ -17,15 +17,18 @@ from tallystick.node.core.ports import VerifyVote, VoteSigner
 
 @dataclass(frozen=True, slots=True)
 class BatchAcknowledgements:
-    """Signs for the batches that we store, and verifies and counts other validators' signatures."""
+    """Signs acknowledgements that this node has stored a batch of transactions, and verifies and
+    counts the acknowledgements of other validators.
+    """
 
     ledger: Ledger
     signer: VoteSigner
     verify: VerifyVote
 
     def signature(self, digest: bytes) -> bytes:
-        """Sign that we store the batch `digest`. The batch must be durable on this node by the end
-        of the current step.
+        """Sign an acknowledgement that this node has stored a batch of transactions.
+
+        The batch must be durable on this node by the end of the current step.
         """
         return self.signer.sign(self._message(digest))
 
@@ -48,6 +51,8 @@ class BatchAcknowledgements:
 
 
 def accepted(body_id: BodyId, digest: bytes, batch: SentBatch) -> Answer:
-    """Return the `accepted` response for a client, with the validators' signatures as proof."""
+    """Build the "accepted" response for a client. It includes validators' signatures as proof that
+    they have stored the transaction.
+    """
     holders = tuple(sorted(batch.holders.items()))
     return Answer("accepted", body_id, holders=holders, batch=digest, siblings=batch.ids)

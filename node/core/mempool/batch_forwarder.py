@@ -42,7 +42,9 @@ class SentBatch:
 
 @dataclass(slots=True)
 class Forwarding:
-    """Our outgoing batches, and the number of pending transactions in each stored batch."""
+    """Tracks the transaction batches that this node forwards to other validators, and how many
+    transactions in each stored batch are still pending.
+    """
 
     outgoing: dict[BodyId, bytes] = field(default_factory=dict)
     """The transactions of the next batch, which is still being filled."""
@@ -60,8 +62,10 @@ class Forwarding:
     """Number of pending transactions in each batch, by batch digest."""
 
     def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, wanted: bool) -> None:
-        """Add transactions to the next batch. Set `wanted` if a client is waiting for `accepted`,
-        so that validators are asked to sign.
+        """Add transactions to the next batch that will be forwarded to the other validators.
+
+        Set `wanted` if a client is waiting for `accepted`, so that validators are asked to sign an
+        acknowledgement.
         """
         if not bodies:
             return
@@ -71,8 +75,8 @@ class Forwarding:
         self.wanted |= wanted
 
     def next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
-        """Remove the next batch and return it, along with whether validators should be asked to
-        sign for it.
+        """Dequeue the next batch to forward. Return it with a flag that says whether its recipients
+        should send a signed acknowledgement.
         """
         if self.alone:
             body_id = self.alone.pop()
@@ -95,7 +99,9 @@ class Forwarding:
         return self.since_ms + FLUSH_MS if self.outgoing else None
 
     def keep(self, digest: bytes, count: int) -> None:
-        """Add `count` references to a stored batch."""
+        """Increase the count of pending transactions in a stored batch. The batch stays in the
+        database until that count reaches zero.
+        """
         self.left[digest] = self.left.get(digest, 0) + count
 
     def release(self, digest: bytes, count: int = 1) -> bool:

@@ -34,7 +34,11 @@ from tallystick.node.core.mempool.tx_origins import Checks, FromClient
 
 @dataclass(slots=True)
 class ClientIntake:
-    """Accepts client submissions and responds to them through `Batches.submissions`."""
+    """Admits transactions from this node's clients into the mempool, and responds to their
+    submissions.
+
+    Responses are sent through `Batches.submissions`.
+    """
 
     batches: Batches
     checks: Checks

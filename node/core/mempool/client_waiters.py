@@ -109,7 +109,9 @@ class Submissions:
         return submission.body_ids if submission is not None else ()
 
     def waits_for_acceptance(self, token: int) -> bool:
-        """Return whether the submission is waiting for `accepted`."""
+        """Return whether the client asked to wait until its transactions are "accepted", meaning
+        that f+1 validators have stored them.
+        """
         submission = self._open.get(token)
         return submission is not None and submission.wait is Wait.ACCEPTED
 

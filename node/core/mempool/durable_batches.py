@@ -53,8 +53,10 @@ class Batches:
         self.arrived.extend(self.pool.add(*arrivals, ripe_ms=ripe_ms))
 
     def add_stored(self, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
-        """Add transactions that are stored in the batch row `digest` to the mempool. `entry` is the
-        validator that received them from a client.
+        """Add transactions to the mempool that already belong to a stored batch.
+
+        `digest` identifies the batch row, and `entry` is the validator that received the
+        transactions from a client.
         """
         self.forwarding.keep(digest, len(bodies))
         self.add([PendingTransaction(body, BANK_NOT_LOOKED_UP, entry, digest) for body in bodies])
@@ -98,8 +100,11 @@ class Batches:
             step.durable.received.append(ids)
 
     def _readers(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:
-        """Return the validators that may receive this batch, or None if all may. A restricted
-        transaction is always alone in its batch.
+        """Return the validators that this batch may be forwarded to, or None if it may go to all of
+        them.
+
+        A transaction with restricted recipients, such as a protocol upgrade, is always alone in its
+        batch.
         """
         body = self.pool.checked(ids[0])
         return None if body is None else readers_of(body.transaction)
@@ -136,8 +141,10 @@ class Batches:
         return removed
 
     def _release(self, batches: list[bytes], step: Step) -> None:
-        """Release one reference for each entry in `batches`, and delete rows that have no
-        references left.
+        """Decrement the count of pending transactions in each listed batch, and delete a batch from
+        the database when its count reaches zero.
+
+        A batch is decremented once for each time that it appears in `batches`.
         """
         if not batches:
             return  # the common case: our clients' transactions had no row yet

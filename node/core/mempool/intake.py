@@ -91,8 +91,9 @@ class Intake:
         clock: TimeOfDay,
         is_awaited: Callable[[BodyId], bool],
     ) -> None:
-        """Create the intake. `is_awaited` returns whether a non-final block consists of only the
-        given transaction.
+        """Set up the handlers for transactions from clients, from other validators and from disk.
+
+        `is_awaited` returns whether a non-final block consists of only the given transaction.
         """
         self.clock = clock
         self.checks = Checks()
@@ -150,5 +151,5 @@ class Intake:
 
 
 def _leads_to(waiting: PendingTransaction) -> int:
-    """Return the target level of a pending protocol upgrade."""
+    """Return the protocol level (version) that a pending upgrade transaction would activate."""
     return getattr(waiting.body.transaction, "level", 0)

@@ -119,8 +119,9 @@ class MemberIntake:
     def on_checked(
         self, origin: FromMember, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
-        """Handle verification results: add new transactions to the mempool, and sign for the batch
-        if we now have all of it.
+        """Handle the verification results for another validator's transactions, and add the new
+        ones to the mempool. If the sender asked for it, send a signed acknowledgement once we have
+        the whole batch.
         """
         self._checking.difference_update(origin.checked)
         if origin.forwarded:
@@ -227,8 +228,11 @@ class MemberIntake:
         return latest_ms + parameters.max_validity_ms + parameters.late_ms
 
     def _sign_held(self, sender: NodeId, ids: tuple[BodyId, ...], step: Step) -> None:
-        """Sign that we store the batch. All of its transactions are in our mempool or ledger, so
-        they are durable once this step is.
+        """Send a signed acknowledgement that this node has stored a forwarded batch of
+        transactions.
+
+        All of the transactions are in our mempool or ledger, so they are durable once this step's
+        writes are.
         """
         self.batches.flush(0, step, force=True)
         digest = batch_digest(ids)

@@ -37,8 +37,8 @@ def readers_of(transaction: Transaction) -> AbstractSet[NodeId] | None:
 
 
 def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
-    """Return an error message for a protocol upgrade that has too few readiness statements or an
-    invalid one.
+    """Return an error message for a protocol upgrade that was refused because too few validators
+    have declared that they are ready for it, or because one of their declarations is invalid.
     """
     invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
     members, said = ledger.members, readers_of(transaction) or ()
@@ -75,8 +75,10 @@ class PendingUpgrades:
     """
 
     def work(self, engine: Engine) -> tuple[int, int, int]:
-        """Return the counts for the engine's `WorkWaiting` event: ready, outstanding and
-        arrived.
+        """Return three transaction counts for the consensus engine: those ready to be proposed,
+        those still awaiting finality, and the total received so far.
+
+        These are the fields of the `WorkWaiting` event.
         """
         pool = self.pool
         if not pool.apart:
@@ -100,8 +102,8 @@ class PendingUpgrades:
         return owed
 
     def put_back(self) -> None:
-        """Make pending transactions available again after proposals were discarded. A leader that
-        has already proposed an upgrade does not retry it.
+        """Make transactions available for proposal again after their proposed blocks were
+        discarded. A leader that has already proposed a protocol upgrade does not propose it again.
         """
         for body_id in self.pool.proposed:
             if self._leader is not None:

@@ -1,10 +1,10 @@
-"""The mempool: a size-limited store of pending transactions that is fair between banks and orders
-each digest once.
+"""The mempool: a size-limited pool of pending transactions. It shares block space fairly between
+banks and never proposes the same transaction twice.
 
-Every validator has every pending transaction, so any of them can lead. Blocks are filled
-round-robin across banks, so a bank that submits a large volume cannot delay another bank's payment
-for long. `node.core.mempool.admission` validates transactions, and `node.core.mempool.client_waiters` tracks
-the clients that wait for them.
+Duplicates are identified by digest. Every validator has every pending transaction, so any of them
+can lead. Blocks are filled round-robin across banks, so a bank that submits a large volume cannot
+delay another bank's payment for long. `node.core.mempool.admission` validates transactions, and
+`node.core.mempool.client_waiters` tracks the clients that wait for them.
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
@@ -134,13 +134,15 @@ class Mempool:
         return self.waiting(body_ids).union(*gone)
 
     def waits(self, key: bytes) -> bool:
-        """Return whether a transaction with this account ‖ id is pending."""
+        """Return whether the mempool contains a transaction with this idempotency key (the account
+        followed by the transaction's id).
+        """
         return key in self._keys
 
     @property
     def ready(self) -> int:
-        """Number of transactions that can be ordered and are not in a proposal on the current
-        chain.
+        """Number of pending transactions that are eligible for the next block and have not been
+        proposed yet.
         """
         return len(self._free)
 
@@ -170,7 +172,9 @@ class Mempool:
         return [waiting[body_id].body for body_id in body_ids if body_id in waiting]
 
     def room_of(self, entry: NodeId) -> int:
-        """Return how many more pending transactions are allowed from the validator `entry`."""
+        """Return how many more transactions the mempool will accept from the given validator before
+        that validator's quota is full.
+        """
         bound = OWN_WAITING_MAX if entry == self.own else PEER_WAITING_MAX
         return max(0, bound - self._by_entry.get(entry, 0))
 
@@ -222,8 +226,8 @@ class Mempool:
                 self._early.pop(body_id, None)
 
     def raised(self, kinds: AbstractSet[type]) -> None:
-        """Release the transactions that a protocol upgrade has made orderable. They count as newly
-        arrived.
+        """After a protocol upgrade, make pending transactions of the newly supported types eligible
+        for blocks. They are treated as having just arrived.
         """
         self.kinds = kinds
         for body_id in [
@@ -245,7 +249,9 @@ class Mempool:
         return [each for each in self._all.values() if each.body.transaction.account in accounts]
 
     def file(self, waiting: PendingTransaction, bank: int) -> None:
-        """Reassign a pending transaction to `bank`, keeping its arrival number."""
+        """Move a pending transaction to another bank's queue, keeping its place in the order of
+        arrival.
+        """
         if waiting.entry == self.own:
             self._own_by_bank[waiting.bank] -= 1
             self._own_by_bank[bank] = self._own_by_bank.get(bank, 0) + 1
@@ -345,8 +351,11 @@ class Mempool:
             self.proposed |= self.apart.keys() & body_ids
 
     def ripen(self, until_ms: int) -> None:
-        """Make transactions with deadlines up to `until_ms` orderable. They count as newly arrived,
-        because no leader could have included them earlier.
+        """Make transactions eligible for blocks once their deadlines are no longer too far in the
+        future.
+
+        This applies to deadlines up to `until_ms`. The transactions count as newly arrived, because
+        no leader could have included them earlier.
         """
         for body_id in [each for each in self._early if self._deadline_ms(each) <= until_ms]:
             del self._early[body_id]
@@ -359,7 +368,10 @@ class Mempool:
 
     @property
     def _aside(self) -> Container[BodyId]:
-        """Transactions that a leader may not select from the queues at present."""
+        """The pending transactions that are excluded from normal block building, because their
+        deadlines are too far in the future, or because they perform or depend on a protocol
+        upgrade.
+        """
         return self._early.keys() | self.apart.keys() if self.apart else self._early
 
     def put_back(self) -> None:
@@ -371,9 +383,11 @@ class Mempool:
         self.proposed.clear()
 
     def rivals(self, taken: Mapping[bytes, bytes]) -> dict[bytes, list[BodyId]]:
-        """Return the pending duplicates of transactions that are already final, by digest.
+        """Return the pending transactions that duplicate a transaction that is already final,
+        grouped by transaction digest.
 
-        `taken` maps each account ‖ id to the digest that consumed it.
+        `taken` maps each idempotency key (account and id) to the digest of the transaction that
+        used it.
         """
         found: dict[bytes, list[BodyId]] = {}
         if not self._keys.isdisjoint(taken):

@@ -124,8 +124,8 @@ def pool_of(ledger: Ledger, me: NodeId) -> Mempool:
 
 
 def reassign_banks(pool: Mempool, ledger: Ledger, final: Layer) -> None:
-    """Look up the bank again for pending payments whose accounts the final block opened or
-    rekeyed.
+    """Recompute which bank a pending payment belongs to, if the newly final block opened the
+    payer's account or changed its keys.
     """
     if final.changes.rekeyed:
         for waiting in pool.of_accounts(set(final.changes.rekeyed)):

@@ -57,7 +57,9 @@ class Checks:
         return self._last
 
     def begin_elsewhere(self) -> int:
-        """Return a token for a verification that the caller tracks itself."""
+        """Allocate a request id for a signature verification without registering its source. The
+        caller must match the result to the request itself.
+        """
         self._last += 1
         return self._last
 

@@ -76,10 +76,11 @@ class Fairness:
         self._marks = (*self._marks, up_to)[-2:]
 
     def served_by(self, bodies: Sequence[CheckedBody]) -> dict[int, int] | None:
-        """Return the highest arrival number per bank among a block's transactions. Call this before
-        they leave the mempool.
+        """For each bank with transactions in a block, return the arrival sequence number of its
+        most recently received one. This shows whether the leader skipped older transactions.
 
-        Return None if nothing is overdue, in which case a block costs only one comparison.
+        Call this before the transactions leave the mempool. Return None if nothing is overdue, in
+        which case a block costs only one comparison.
         """
         if len(self._marks) < 2 or self.pool.oldest_number > min(self._marks):
             return None
@@ -104,8 +105,8 @@ class Fairness:
         return None if bank is None else CensorshipDetected(engine.status().view, bank)
 
     def count(self, served: dict[int, int]) -> int | None:
-        """Update the unfair-block counts, and return a bank that has been skipped too often, or
-        None.
+        """Count the block against the leader for each bank whose overdue transaction it skipped.
+        Return a bank that has been skipped too often, or None.
         """
         heads = self.pool.heads()
         if len(heads) > self.transactions_max or 2 * self._work(heads) > self.work_max:

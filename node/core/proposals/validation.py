@@ -103,8 +103,10 @@ class ProposalValidator:
         return bool(self.wanted_bodies or self.wanted_blocks)
 
     def hold(self, link: Link, data: BlockData, *, needed: bool) -> None:
-        """Cache a non-final block. `needed` is True if we vote for it, validate it or requested it;
-        other blocks may use only part of the cache.
+        """Cache a proposed block that is not final yet, unless the cache is full.
+
+        `needed` is True if we vote for the block, validate it or requested it. Other blocks may use
+        only part of the cache.
         """
         if len(self.uncommitted) < (UNCOMMITTED_MAX if needed else UNSOLICITED_BLOCKS_MAX):
             self.uncommitted[link] = data
@@ -118,8 +120,8 @@ class ProposalValidator:
         return True
 
     def rests_on(self, body_id: BodyId) -> bool:
-        """Return whether a non-final block consists of only this transaction, as the block of a
-        protocol upgrade does.
+        """Return whether this transaction is the only one in some proposed, non-final block.
+        Protocol upgrades are always proposed alone in this way.
         """
         return any(data.ids == body_id for data in self.uncommitted.values())
 
@@ -133,8 +135,10 @@ class ProposalValidator:
         self.wanted_blocks.clear()
 
     def forget_below(self, keep_wants: bool) -> None:
-        """Discard blocks at or below the last final height. Set `keep_wants` if catch-up still
-        needs the outstanding requests.
+        """Discard the cached proposals at or below the height of the last final block.
+
+        Set `keep_wants` if catch-up still needs the outstanding requests for transactions and
+        blocks.
         """
         height = self.ledger.height
         self.uncommitted = {

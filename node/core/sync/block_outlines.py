@@ -1,15 +1,15 @@
-"""Builds and verifies block outlines: a block's header, result and outcomes, plus only the
-transactions that consumed no id.
+"""Builds and verifies block outlines, a compact form of a block for snapshot downloads. An outline
+has the header, execution result and transaction outcomes, but omits most of the transactions.
 
 A node that joins from a snapshot stores earlier blocks in this form. Given a trusted block hash, an
 outline can be fully verified: the outcomes are the leaves of `receipts_root`, and they identify the
-leaves of `tx_root` and the consumed ids. A transaction that consumed no id cannot be ordered again
-until its deadline, which appears only in the transaction itself, so those transactions are
-included.
+leaves of `tx_root` and the consumed ids. Only the transactions that consumed no id (idempotency
+key) are included. Such a transaction cannot be ordered again until its deadline, which appears only
+in the transaction itself.
 
 `BlockRecord.bodies` has an empty entry for each omitted transaction. Outcomes with their own cause
-resolve payments from earlier blocks and come last. `node.maintenance.join.snapshot_import` checks that the
-block hash is certified.
+resolve payments from earlier blocks and come last. `node.maintenance.join.snapshot_import` checks
+that the block hash is certified.
 """
 
 from collections.abc import Sequence
@@ -61,8 +61,10 @@ def body_ids_of(record: BlockRecord) -> list[bytes]:
 
 
 def blanked(record: BlockRecord) -> BlockRecord:
-    """Return a copy of a stored block without findings, keeping only the transactions that consumed
-    no id. The others become empty entries.
+    """Return a copy of a stored block with its AML findings and most of its transactions removed.
+
+    Only the transactions that did not use up an idempotency key are kept. The others become empty
+    entries.
     """
     kept = [
         raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _BLANK
@@ -76,7 +78,11 @@ def blanked(record: BlockRecord) -> BlockRecord:
 
 
 def outline_of(record: BlockRecord) -> BlockOutline:
-    """Return the outline of a stored block, whether or not all of its transactions are stored."""
+    """Convert a stored block to its outline: the header, execution result and outcomes, without
+    most of the transactions.
+
+    This works whether or not all of the block's transactions are stored.
+    """
     alone = [
         raw
         for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
@@ -86,7 +92,9 @@ def outline_of(record: BlockRecord) -> BlockOutline:
 
 
 def size_of(outline: BlockOutline) -> int:
-    """Return an upper estimate of an outline's size in a response, in bytes."""
+    """Return an upper estimate of the bytes that a block outline (a block without most of its
+    transactions) adds to a response.
+    """
     outcomes, alone = outline.outcomes, outline.alone
     parts = PART_BYTES * (len(outcomes) + len(alone))
     return BLOCK_BYTES + parts + sum(map(len, alone)) + sum(map(len, outcomes))
@@ -95,7 +103,8 @@ def size_of(outline: BlockOutline) -> int:
 def outlines_from(
     ledger: Ledger, asked: OutlinesRequest, run_bytes_max: int
 ) -> tuple[Outlines | BelowSnapshot, int]:
-    """Return a range of block outlines and the number of bytes read to build it.
+    """Build the response to a peer's request for block outlines (blocks without most of their
+    transactions). Return it with the number of bytes read from the database.
 
     The range ends at a block that has its own certificate, at `asked.last`, or at the end of an
     epoch.
@@ -134,8 +143,10 @@ def outlines_from(
 
 
 def check_outline(outline: BlockOutline) -> list[Outcome]:
-    """Verify an outline against its header and result, and return its decoded outcomes. Raises
-    `Refused` with a description of any mismatch.
+    """Verify that the transaction outcomes in a downloaded block outline match the Merkle roots in
+    its header and execution result, and return them decoded.
+
+    Raises `Refused` with a description of any mismatch.
     """
     header, result, height = outline.header, outline.result, outline.header.height
     outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
@@ -165,8 +176,11 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
 
 
 def rows_of(outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Certificate) -> Pairs:
-    """Return the rows that `Ledger.apply` would write for an outlined block, except its hash and
-    epoch rows. Omitted transactions are stored as empty entries.
+    """Return the database rows for a block that was downloaded as an outline, without most of its
+    transactions.
+
+    These are the rows that `Ledger.apply` would write, except the block hash and epoch rows.
+    Omitted transactions are stored as empty entries.
     """
     height, time_ms, rows = outline.header.height, outline.header.time_ms, Pairs()
     bodies: list[bytes] = []

@@ -42,9 +42,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def run_from(ledger: Ledger, first: int) -> bytes:
-    """Return the encoded `GivenRun` of the final blocks starting at height `first`.
+    """Return a range of final blocks from the given height, encoded together with the data needed
+    to verify them.
 
-    Raises `Refused(BELOW_SNAPSHOT)` if this node no longer has their transactions.
+    The result is an encoded `GivenRun`. Raises `Refused(BELOW_SNAPSHOT)` if this node no longer has
+    the blocks' transactions.
     """
     if first < ledger.blocks.whole_from:
         raise Refused(

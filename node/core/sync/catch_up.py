@@ -124,11 +124,11 @@ class CatchUp:
         return peer, BlocksRequest(self.ledger.height + 1)
 
     def owes(self, peer: NodeId) -> bool:
-        """Return whether `peer` has an outstanding block request, however old, and mark it as
+        """Return whether we are expecting blocks from this peer, and mark our request to it as
         answered.
 
-        Unsolicited blocks must be ignored. They cost the sender nothing, but would cost us an extra
-        request or delay the next one.
+        A request counts however old it is. Unsolicited blocks must be ignored. They cost the sender
+        nothing, but would cost us an extra request or delay the next one.
         """
         if peer not in self.owing:
             return False
@@ -206,7 +206,8 @@ class CatchUp:
     # -- Execution ---------------------------------------------------------------------------------
 
     def on_checked(self, verdicts: tuple[BodyVerdict, ...]) -> list[Layer]:
-        """Execute and finalize the fetched blocks, and return their layers.
+        """Execute and finalize the fetched blocks once their transactions have been verified, and
+        return the executed blocks.
 
         Raises `InvariantError` if the result differs from the certified one. Either this node or
         more than f validators then computed a wrong result, and the node must halt.

@@ -1,5 +1,6 @@
-"""Produces checkpoints jointly with the other validators by signing a share, collecting theirs and
-storing the aggregate.
+"""Produces ledger checkpoints: periodic attestations of the chain's history that a quorum of
+validators signs. Each node signs a checkpoint, collects the other validators' signatures and stores
+the aggregate.
 
 After a checkpoint's block is final, each validator signs the checkpoint statement and the
 signed-note text, and broadcasts its share. A node that has a quorum of shares aggregates them into
@@ -253,8 +254,9 @@ class Checkpoints:
     # -- Queries -----------------------------------------------------------------------------------
 
     def _is_of_our_ledger(self, said: Statement) -> bool:
-        """Return whether shares for a statement that we signed earlier can still be used. Raises
-        `InvariantError` if the statement contradicts the ledger.
+        """Return whether a checkpoint that we signed earlier is still usable: its block must be
+        stored on this node and belong to the current epoch. Raises `InvariantError` if the
+        checkpoint contradicts the ledger.
         """
         ledger = self._ledger
         if not ledger.first <= said.height <= ledger.height or said.epoch != ledger.members.epoch:

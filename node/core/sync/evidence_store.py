@@ -1,5 +1,7 @@
-"""Stores evidence of equivocation on disk, with one record per position and a limit on the total.
-New records never displace old ones.
+"""Stores evidence that a validator signed two conflicting messages (equivocation) on disk.
+
+One record is kept per epoch, signer, message kind, view and height, and the total is limited. New
+records never displace old ones.
 """
 
 from dataclasses import dataclass, field

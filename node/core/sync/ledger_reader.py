@@ -98,8 +98,10 @@ class LedgerReader:
         """The epoch transitions since genesis, loaded on demand."""
 
     def remember(self, layer: Layer) -> None:
-        """Cache what is needed for the receipts of a newly final block, which clients are about to
-        request. The rest, 4 kB per payment, is discarded.
+        """Cache a newly final block and its Merkle trees, because clients are about to request its
+        receipts.
+
+        The remaining execution data, about 4 kB per payment, is not kept.
         """
         record = present(layer.record, "attempted to cache a block that is not final")
         self._newest[layer.header.height] = record, layer.transactions, layer.outcomes
@@ -136,8 +138,8 @@ class LedgerReader:
         return self._ledger.account(account)
 
     def proven(self, key: bytes, /) -> ProvenRecord:
-        """Return the state record at `key`, or its absence, with a proof as of the last final
-        block.
+        """Return the ledger state entry stored under `key` with a Merkle proof, or a proof that
+        there is no such entry, as of the last final block.
         """
         ledger, value, blind = self._ledger, None, ZERO
         if not key.startswith(ACCOUNT_KEY):
@@ -160,8 +162,8 @@ class LedgerReader:
         return self._absences.prove(account, payment_id, digest, valid_until_ms, block)
 
     def locate(self, account: bytes, payment_id: bytes, /) -> Location | None:
-        """Return the position of the latest outcome of the transaction that consumed this payment
-        id, or None.
+        """Find a payment by its account and idempotency key, and return the block height and index
+        of its latest outcome. Return None if the key is unused.
         """
         state = self._ledger.state
         place = state.place_of(account + payment_id)
@@ -184,8 +186,8 @@ class LedgerReader:
             )
 
     def locate_body(self, body: bytes, /) -> Location | None:
-        """Return the position of a transaction that was ordered without consuming its (account,
-        id), or None.
+        """Return the block height and index of a transaction that was rejected without using up its
+        idempotency key, or None if there is no such transaction.
         """
         place = self._ledger.state.place_rejected_without_id(body)
         if place is None:
@@ -216,8 +218,8 @@ class LedgerReader:
         return receipt_of(raw, proven.proof, _item(proven, index))
 
     def _ended(self, outcome: Outcome) -> bytes:
-        """Return the raw transaction of a held payment that was resolved in a later block, or empty
-        bytes if its original block has been pruned.
+        """Given the final outcome of a payment that was held for review, return the original
+        transaction from the earlier block. Return empty bytes if that block has been pruned.
         """
         place = self._ledger.state.place_of(outcome.account + outcome.id)
         if place is None or place[0] != outcome.digest:
@@ -262,12 +264,18 @@ class LedgerReader:
         return BlockView(record.header, record.result, record.certificate, ids, record.bodies)
 
     def run(self, first: int, /) -> bytes:
-        """Return the encoded `GivenRun` of the final blocks starting at height `first`."""
+        """Return a range of final blocks from the given height, encoded together with the data
+        needed to verify them.
+
+        The result is an encoded `GivenRun`.
+        """
         return run_from(self._ledger, first)
 
     def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
-        """Return the checkpoint at `height`, or the latest if it is None, both as a document and as
-        a signed note.
+        """Return the quorum-signed ledger checkpoint at the given height, or the latest one if no
+        height is given.
+
+        It is returned in two formats: as a document, and as a signed note (the C2SP text format).
         """
         ledger = self._ledger
         if height is None:
@@ -290,8 +298,8 @@ class LedgerReader:
         return document, note_of(kept, ledger.genesis, members)
 
     def consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, tuple[bytes, ...]]:
-        """Return the history roots at heights `first` and `second`, and a consistency proof that
-        the first history is a prefix of the second.
+        """Return the Merkle roots of the block history at two heights, and a consistency proof that
+        the earlier history is a prefix of the later one.
         """
         history, final = self._ledger.blocks.history, self._ledger.height
         if not 0 <= first <= second <= final:

@@ -37,7 +37,9 @@ class QuorumReads:
         """The latest answered round and its read index."""
 
     def ask(self, token: int) -> None:
-        """Register a reader to wait for the next round."""
+        """Register a linearizable read. It waits for the next time that a quorum confirms how far
+        this node must catch up.
+        """
         self._waiting[token] = self._round + 1
 
     @property
@@ -50,7 +52,9 @@ class QuorumReads:
         self._waiting.pop(token, None)
 
     def round_due(self, now_ms: int, epoch: int) -> int | None:
-        """Return the number of the round that the engine should start now, or None."""
+        """Return the sequence number of a new read index request if one should be sent to the
+        consensus engine now. Otherwise return None.
+        """
         if epoch != self._epoch:
             self._epoch, self._asked_ms = epoch, None
             self._waiting = dict.fromkeys(self._waiting, self._round + 1)
@@ -62,10 +66,12 @@ class QuorumReads:
         return self._round
 
     def known(self, round_: int, index: Height) -> None:
-        """Record the engine's read index for a round, which need not be the latest.
+        """Record the consensus engine's response to a read index request: the block height that the
+        ledger must reach before the waiting reads may proceed.
 
-        Rounds that this process did not start are ignored. They belong to an earlier process,
-        possibly from before a clock change, and say nothing about blocks finalized since.
+        The response need not be for the latest round. Rounds that this process did not start are
+        ignored. They belong to an earlier process, possibly from before a clock change, and say
+        nothing about blocks finalized since.
         """
         if not self._began < round_ <= self._round:
             return
@@ -75,8 +81,8 @@ class QuorumReads:
             self._asked_ms = None
 
     def readable(self, height: int) -> list[int]:
-        """Remove and return the readers that may proceed: their round is answered, and the ledger's
-        `height` has reached its read index.
+        """Remove and return the waiting reads that may now proceed, because the ledger has reached
+        the block height that a quorum confirmed for them.
         """
         round_, index = self._known
         if height < index:
@@ -88,12 +94,14 @@ class QuorumReads:
 
     @property
     def deadline_ms(self) -> int | None:
-        """When the latest round must be retried, or None if no reader is waiting for it."""
+        """The time at which the unanswered read index request must be retried, or None if no read
+        is waiting for one.
+        """
         return (
             self._asked_ms + ASK_AGAIN_MS if self._wanting and self._asked_ms is not None else None
         )
 
     @property
     def _wanting(self) -> bool:
-        """True if any reader is waiting for a round that has not been answered."""
+        """True if any read is still waiting for a quorum to confirm its read index."""
         return any(first > self._known[0] for first in self._waiting.values())

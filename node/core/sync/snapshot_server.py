@@ -1,5 +1,5 @@
-"""Serves snapshots to joining nodes: the state at one certified block in small chunks, and outlines
-of all blocks.
+"""Serves snapshots to joining nodes. A snapshot consists of the ledger state at one final block,
+sent in small chunks, and the chain's blocks without most of their transactions.
 
 Rows come from the store's iterators, which keep a consistent view of one height while the ledger
 advances, so nothing is copied or precomputed. Settlement has priority: all joining nodes share one
@@ -107,8 +107,8 @@ class Snapshots:
         now_ms: int,
         run_bytes_max: int,
     ) -> CatchUpMessage | None:
-        """Return the requested state chunk or outlines, or a message that tells the peer how long
-        to wait. Return None if the peer keeps ignoring that delay.
+        """Respond to a peer's request for part of a snapshot. If the rate limit is exceeded, tell
+        the peer how long to wait, or return None if it keeps retrying too early.
         """
         self._asked_ms[peer] = now_ms
         wait_ms = max(self._free_ms, self._turn_ms.get(peer, 0)) - now_ms
@@ -131,7 +131,7 @@ class Snapshots:
             return StateGone(asked.height)
 
     def sweep(self, now_ms: int) -> None:
-        """Release the states of peers that have stopped sending requests."""
+        """Close the snapshots that are held open for peers that have stopped requesting chunks."""
         for peer in [
             each for each, state in self._states.items() if now_ms > state.used_ms + IDLE_MS
         ]:
