@@ -356,7 +356,10 @@ class Vault:
         """Re-encrypt a record for different data subjects, raising `Erased` if any was erased."""
         data = self.open(old, sealed, purpose)
         if data is None:
-            raise Erased("a data subject of this record has just been erased")
+            raise Erased(
+                "cannot re-encrypt the record: the personal data of someone named in it has just "
+                "been erased"
+            )
         return self.seal(new, data, purpose)
 
     def tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
