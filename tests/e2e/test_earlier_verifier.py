@@ -14,9 +14,9 @@ PUBLISHED: dict[str, Any] = json.loads(
 )
 SAYS = """
 import json, sys
-from tallystick.network.proofs.json_format import receipt_from_bytes
-from tallystick.network.proofs.verifier import Verifier
-from tallystick.network.wire.errors import Refused
+from tallystick.network.proofs.document import receipt_from_bytes
+from tallystick.network.proofs.verify import Verifier
+from tallystick.network.wire.faults import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 
 asked = json.load(sys.stdin)
@@ -29,7 +29,9 @@ for case in asked["receipts"]:
     else:
         print("VERIFIED" if verdict.ok else verdict.failed.name)
 """
-"""Script that prints one line per receipt: the refusal code, the failing step, or VERIFIED."""
+"""Script that prints one line per receipt: the refusal code, the failing step, or VERIFIED. It runs
+in the earlier release, so it uses the module paths of that release.
+"""
 
 
 def expected(case: dict[str, Any]) -> str:

@@ -273,7 +273,7 @@ class Mempool:
         The bank with the oldest transaction goes first. Transactions without a known bank go last,
         so that a copy of a payment signed with the wrong keys cannot displace the original.
         Selected transactions stay in the mempool until `remove`, and can be selected again after
-        `restore_blocks`.
+        `put_back`.
         """
         taken: list[CheckedBody] = []
         digests: set[bytes] = set()
