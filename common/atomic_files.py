@@ -73,9 +73,10 @@ def create_private_file(path: Path, content: bytes) -> None:
 def replace_file(
     path: Path, content: bytes, *, mode: int = 0o600, sync_parent: bool = True
 ) -> None:
-    """Atomically create or replace a file that has a single writer, by way of `NAME.new`.
+    """Atomically create or replace a file, by writing `NAME.new` and renaming it.
 
-    With `sync_parent=False`, a power failure may restore the old file, but never a partial one.
+    The file must have a single writer. With `sync_parent=False`, a power failure may restore the
+    old file, but never a partial one.
     """
     draft = path.with_name(path.name + ".new")
     write_synced(draft, content, mode=mode)
@@ -138,7 +139,9 @@ def check_writable(path: Path, *, private: bool = False, replace: bool = True) -
 
 @contextmanager
 def _named(path: Path) -> Iterator[None]:
-    """Make any `OSError` name the user's path instead of a temporary file or link target."""
+    """Re-raise any `OSError` with the path that the user gave, not a temporary file or link
+    target.
+    """
     try:
         yield
     except OSError as error:
@@ -250,8 +253,9 @@ def _draft(folder: Path, mode: int) -> tuple[int, Path]:
 def _write_atomically(
     target: Path, content: bytes, found: os.stat_result | None, private: bool, replace: bool
 ) -> None:
-    """Write a temporary file next to `target` and rename it. `found` is the replaced file's
-    status.
+    """Write a file atomically, by writing a temporary file in the same directory and renaming it.
+
+    `found` is the `stat` result of the file being replaced, if there is one.
     """
     handle, draft = _draft(target.parent, 0o600 if private or found else 0o666)
     try:
@@ -277,7 +281,7 @@ def _write_atomically(
 
 
 def _keep_owner(handle: int, found: os.stat_result) -> None:
-    """Copy the old file's owner and group if permitted, or else only its group if permitted."""
+    """Give a replacement file the owner and group of the old file, as far as permissions allow."""
     try:
         os.fchown(handle, found.st_uid, found.st_gid)
     except OSError:
@@ -286,7 +290,11 @@ def _keep_owner(handle: int, found: os.stat_result) -> None:
 
 
 def _name_once(draft: Path, target: Path) -> None:
-    """Atomically give `draft` the name `target`, or raise `FileExistsError` if that name exists."""
+    """Atomically publish a temporary file under its final name, without overwriting an existing
+    file.
+
+    Raises `FileExistsError` if the name exists.
+    """
     try:
         os.link(draft, target)
     except OSError as error:

@@ -64,8 +64,9 @@ class SafeStream:
         return text.encode(self.encoding, "backslashreplace").decode(self.encoding)
 
     def settle(self) -> None:
-        """Redirect a failed stream to the null device, or Python's final flush would exit with code
-        120.
+        """Redirect the stream to the null device if a write to it has failed.
+
+        Otherwise Python's flush at exit would fail too, and change the exit code to 120.
         """
         if self._stream is None or self.lost is None:
             return

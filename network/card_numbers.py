@@ -151,9 +151,10 @@ def _luhn(digits: str) -> bool:
 
 
 def _end_of_97(found: re.Match[str]) -> int:
-    """Return the end of the matched prefix that has valid ISO 7064 MOD 97-10 check digits, or 0.
+    """Return the offset at which a matched IBAN or creditor reference ends, or 0 if it is invalid.
 
-    The match can extend beyond the number into following words.
+    The match can extend beyond the number into following words, so the end is found by testing the
+    ISO 7064 MOD 97-10 check digits.
     """
     for end in range(found.end(), found.start() + 14, -1):
         text = found.string[found.start() : end].replace(" ", "")

@@ -77,13 +77,16 @@ def refusal_frame(sentence: str) -> bytes:
 
 
 def session_message(frame: bytes) -> Hello | Refusal | None:
-    """Decode a session frame, or return None for another channel. Raises `Refused` if malformed."""
+    """Decode a peer's hello or refusal frame, or return None if the frame is for another channel.
+
+    Raises `Refused` if the frame is malformed.
+    """
     channel, payload = unpack(frame)
     return SESSION.decode(payload) if channel is Channel.SESSION else None
 
 
 def dials(me: NodeId, peer: NodeId) -> bool:
-    """Return whether node `me` is the one that dials `peer`.
+    """Return whether this node, rather than the peer, opens the connection between the two.
 
     Between validators, the lower id dials. Observers dial validators and are never dialled.
     """

@@ -134,7 +134,9 @@ class Issuer:
         return await self._call((await self.offer()).keys)
 
     async def grant(self, client: Client, form: Mapping[str, str]) -> TokenResponse:
-        """Request tokens with `form`, such as `{"grant_type": "client_credentials"}`.
+        """Request tokens from the identity provider's token endpoint.
+
+        `form` holds the request parameters, such as `{"grant_type": "client_credentials"}`.
 
         The client uses a single authentication method (RFC 6749, 2.3). A secret goes in the header,
         unless the provider accepts it only in the body. Without a secret, the client id goes in the

@@ -117,7 +117,10 @@ class _Reader:
     def table(
         self, kind: Any, document: Mapping[str, object], header: str, fixed: Mapping[str, object]
     ) -> Any:
-        """Build a `kind` from a table. `header` is the table's name, or empty at the top level."""
+        """Build a settings dataclass from a TOML table, recording any errors.
+
+        `kind` is the dataclass. `header` is the table's name, or empty at the top level.
+        """
         hints, prefix = get_type_hints(kind), f"{header}." if header else ""
         known = {entry.name: entry for entry in fields(kind) if entry.name not in fixed}
         for name in document:
@@ -173,7 +176,10 @@ class _Reader:
         return None
 
     def _without_misplaced(self, table: dict[str, object], header: str) -> dict[str, object]:
-        """Report and remove top-level settings that appear in a table with free-form keys."""
+        """Report and remove top-level settings that were mistakenly placed inside a TOML table.
+
+        This is for tables with free-form keys, which would otherwise accept them.
+        """
         misplaced = [name for name in table if name in _names(self.root)]
         self.errors += [f"{header}.{name}: {self._unknown(name, header, [])}" for name in misplaced]
         return {name: value for name, value in table.items() if name not in misplaced}

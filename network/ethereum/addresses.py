@@ -39,7 +39,11 @@ class Directory(Protocol):
         ...
 
     def spent_by(self, address: bytes) -> Sequence[Holder]:
-        """Return the accounts that this address's key can spend from on its own, oldest first."""
+        """Return the accounts that the key with this Ethereum address can pay from without a
+        co-signer.
+
+        The oldest account comes first.
+        """
         ...
 
 

@@ -71,7 +71,10 @@ def _bound(reads: Reads, written: object) -> int:
 def _matching(
     codes: Mapping[bytes, str], written: Mapping[Any, Any]
 ) -> tuple[frozenset[str] | None, frozenset[bytes] | None, frozenset[bytes] | None]:
-    """Return the assets, payers and payees that a filter selects. None matches any value."""
+    """Return the sets of assets, payers and payees that an Ethereum log filter selects.
+
+    None in place of a set matches any value.
+    """
     addresses = _any_of(written.get("address"), "address", 20)
     topics = written.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:

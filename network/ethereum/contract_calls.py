@@ -21,7 +21,9 @@ NO_COIN = (
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A requested ERC-20 `transfer` whose addresses have not been resolved yet."""
+    """A requested ERC-20 `transfer` whose Ethereum addresses are not yet mapped to ledger
+    accounts.
+    """
 
     payer: bytes | None
     """The transaction's `from` address, if any."""
@@ -31,7 +33,10 @@ class Order:
 
 
 def call_of(assets: Assets, written: object) -> tuple[str, Call] | None:
-    """Decode an Ethereum transaction into an asset code and a call, or None if `to` is no asset."""
+    """Decode an Ethereum transaction into an asset code and the ERC-20 function call that it makes.
+
+    Returns None if the transaction is not addressed to an asset's contract.
+    """
     if not isinstance(written, Mapping):
         raise bad_params("The transaction must be an object with `to` and `data`.")
     if quantity_from(written.get("value") or 0, "value"):
@@ -85,8 +90,10 @@ def answer_call(
     written: object,
     height: int,
 ) -> bytes:
-    """Return the ABI-encoded result of a call at `height`, or empty bytes if `to` is no
-    contract.
+    """Execute an `eth_call` against the ledger at block `height`, and return the ABI-encoded
+    result.
+
+    Returns empty bytes if the call is not addressed to an asset's contract.
     """
     called = call_of(assets, written)
     if called is None:

@@ -39,7 +39,9 @@ class Question(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 @dataclass(frozen=True, slots=True)
 class FilterChanges:
-    """A batch of filter results and the height up to which it is complete."""
+    """A batch of a filter's new logs or blocks, with the height of the last block that was
+    searched.
+    """
 
     height: int
     found: list[Any]
@@ -56,7 +58,9 @@ def parse_filter_query(written: object) -> Question:
 
 
 def news(reads: Reads, assets: Assets, question: Question, after: int) -> FilterChanges:
-    """Return the logs or blocks after height `after`, up to the limit of one response."""
+    """Return a filter's new logs or blocks since a given block height, as many as fit in one
+    response.
+    """
     if after >= reads.height:
         return FilterChanges(after, [])
     if question.kind != "logs":
@@ -80,8 +84,9 @@ def news(reads: Reads, assets: Assets, question: Question, after: int) -> Filter
 
 
 def filter_start_height(reads: Reads, assets: Assets, question: Question) -> int:
-    """Return the height after which a new filter starts: the latest, unless `fromBlock` is
-    earlier.
+    """Return the block height after which a new filter reports results.
+
+    This is the latest height, unless the filter's `fromBlock` asks for earlier blocks.
     """
     if question.kind != "logs":
         return reads.height
@@ -110,8 +115,9 @@ class Filters:
         self._told: BoundedCache[str, int | None] = BoundedCache(limit=FILTERS_MAX)
 
     def add(self, question: Question, after: int, mark: bytes) -> str:
-        """Return the id for a new filter. `mark` is random, so identical queries get distinct
-        ids.
+        """Return the id for a new filter. The id encodes the filter's query and starting height.
+
+        `mark` is random, so identical queries get distinct ids.
         """
         content = msgspec.msgpack.encode(_Id(mark, after, question))
         if len(content) > ID_BYTES_MAX:
@@ -162,7 +168,10 @@ class FilterMethods:
     """The JSON-RPC methods that create, poll and uninstall filters."""
 
     def __init__(self, assets: Assets, mark: Callable[[], bytes]) -> None:
-        """Create the method table. `mark` must return new random bytes on each call."""
+        """Map the JSON-RPC filter method names to their handlers.
+
+        `mark` must return new random bytes on each call. They make filter ids unique.
+        """
         self._assets = assets
         self._mark = mark
         self._filters = Filters()

@@ -27,8 +27,9 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class EthereumPayment:
-    """An ordered transfer or issuance with any outcome. `payer` and `payee` are Ethereum
-    addresses.
+    """A transfer or issuance that is included in a block, whether or not it settled.
+
+    `payer` and `payee` are Ethereum addresses.
     """
 
     digest: bytes
@@ -49,8 +50,9 @@ class EthereumPayment:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A query for the logs in blocks `first` to `last`. None matches anything, an empty set
-    nothing.
+    """A query for the ERC-20 `Transfer` logs in a block range, filtered by asset, payer and payee.
+
+    A filter that is None matches any value. An empty set matches nothing.
     """
 
     first: int
@@ -89,9 +91,10 @@ class Reads(Directory, Protocol):
         ...
 
     def proofs(self, places: Sequence[tuple[int, int]], heights: Sequence[int]) -> bytes:
-        """Return the encoded `PaymentProofs` for these payment positions and block heights.
+        """Return encoded proofs (`PaymentProofs`) for the requested payments and blocks.
 
-        Payments whose receipts the caller may not see are omitted.
+        `places` identifies each payment by block height and index. Payments whose receipts the
+        caller may not see are omitted.
         """
         ...
 
@@ -103,8 +106,9 @@ class Reads(Directory, Protocol):
         ...
 
     def reach(self, first: int, last: int) -> int:
-        """Return the highest block in `first` to `last` that `transfers` can always cover from
-        `first`.
+        """Return the last block that one log query can cover without scanning too many payments.
+
+        The query (`transfers`) starts at block `first`. The result is at most `last`.
         """
         ...
 
@@ -119,7 +123,8 @@ class Reads(Directory, Protocol):
     def fault(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int
     ) -> RejectReason | None:
-        """Return the reason why the ledger would reject this payment now, if the caller may know
-        it.
+        """Return the reason why the ledger would reject this payment now.
+
+        Returns None if there is no such reason, or if the caller is not authorized to see it.
         """
         ...

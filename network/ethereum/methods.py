@@ -75,8 +75,9 @@ class Methods:
     """
 
     def __init__(self, assets: Assets, version: str, mark: Callable[[], bytes]) -> None:
-        """Create the method tables. `mark` must return new random bytes, for filter ids and
-        nonces.
+        """Map the supported JSON-RPC method names to their handlers or constant results.
+
+        `mark` must return new random bytes on each call, for filter ids and nonces.
         """
         self._assets = assets
         self._mark = mark
@@ -116,8 +117,9 @@ class Methods:
         """The handlers that read the ledger, by method name."""
 
     def at_once(self, method: str, params: Params) -> object:
-        """Return the result of a request that does not need the ledger, or `NEEDS_LEDGER` if it
-        does.
+        """Answer a request that needs no ledger data, such as `eth_chainId`.
+
+        Returns `NEEDS_LEDGER` for any other request.
         """
         found = self._fixed.get(method, NEEDS_LEDGER)
         if found is NEEDS_LEDGER and method == "eth_call" and params:
@@ -135,7 +137,10 @@ class Methods:
         raise not_offered(method)
 
     def _fixed_call(self, written: object) -> object:
-        """Handle an `eth_call` for an asset's name, symbol or decimals, or return `NEEDS_LEDGER`."""
+        """Answer an `eth_call` for an asset's name, symbol or decimals without reading the ledger.
+
+        Returns `NEEDS_LEDGER` for any other call.
+        """
         called = contract_calls.call_of(self._assets, written)
         if called is None:  # the asset may have been added recently
             return NEEDS_LEDGER
@@ -161,10 +166,11 @@ class Methods:
         return quantity(0)
 
     def _count(self, reads: Reads, params: Params) -> str:
-        """Handle `eth_getTransactionCount` by returning a pseudo-nonce.
+        """Handle `eth_getTransactionCount`. The ledger has no nonces, so return a time-based
+        substitute.
 
-        Payments have no sequence numbers. The block time increases like a nonce, and the random low
-        bits distinguish callers within the same block.
+        The block time increases like a nonce, and the random low bits distinguish callers within
+        the same block.
         """
         data_from(_at(params, 0), "The address", 20)
         block = reads.block(height_from(reads, _at(params, 1)))
@@ -215,9 +221,11 @@ class Methods:
         return [log_document(each, self._assets) for each in reads.transfers(wanted)]
 
     def _changes(self, reads: Reads, params: Params) -> object:
-        """Handle `tallystick_changes`, for clients that keep their own cursor.
+        """Handle `tallystick_changes`: return the new logs or blocks since a height that the client
+        gives.
 
-        Takes [query, height] and returns the results after that height, with the new cursor.
+        This is for clients that keep their own cursor. Takes [query, height] and returns the
+        results after that height, with the new cursor.
         """
         question = filters.parse_filter_query(_at(params, 0))
         news = filters.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
@@ -259,7 +267,10 @@ def _proofs(reads: Reads, params: Params) -> str:
 
 
 def _payee(reads: Reads, params: Params) -> object:
-    """Handle `tallystick_payee`: resolve [address] to the payee's account and permanent address."""
+    """Handle `tallystick_payee`: look up the account that receives payments to an Ethereum address.
+
+    Takes [address] and returns the account id and the account's permanent address.
+    """
     holder = payee_at(reads, data_from(_at(params, 0), "The address", 20))
     return {"account": data(holder.account), "address": address(holder.address)}
 

@@ -16,7 +16,7 @@ _SCALES: Final = [100_000, 10_000, 1_000, 100, 10, 1]
 
 
 def amount_of(text: str, currency: str, kind: Format) -> Amount | str:
-    """Parse an amount, or return the text of the rule that it violates.
+    """Parse a decimal amount into minor units, or return an error message if it is invalid.
 
     `text` and `currency` must already be syntactically valid.
     """

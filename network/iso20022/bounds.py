@@ -1,5 +1,6 @@
-"""Limits for a file of ISO 20022 messages. Input that exceeds one is rejected before it is
-expanded.
+"""Size limits for a file of ISO 20022 messages.
+
+Input that exceeds a limit is rejected before it is expanded in memory.
 """
 
 from typing import Final

@@ -44,10 +44,10 @@ def _address(address: Element, _: Element) -> Iterator[RuleViolation]:
 def address_faults(
     town: str | None, country: str | None, lines: Sequence[str]
 ) -> Iterator[RuleViolation]:
-    """Check that an address is structured or hybrid.
+    """Check that a postal address has its town and country in dedicated fields.
 
-    Town and country must be in their own fields. At most two address lines are allowed, and they
-    must not repeat either.
+    ISO 20022 calls such an address structured or hybrid. At most two free-text address lines are
+    allowed, and they must not repeat the town or the country.
     """
     for tag, text in (("TwnNm", town), ("Ctry", country)):
         if text is None:
@@ -77,7 +77,7 @@ def address_faults(
 
 
 def _missing(element: Element, message: Element, *tags: str) -> Iterator[RuleViolation]:
-    """Yield an error for each of `tags` that is in neither the payment nor the group header."""
+    """Yield an error for each required element that both the payment and the group header lack."""
     for tag in tags:
         if element.find(tag) is None and message.below_header(tag) is None:
             yield tag, None, "is missing: it is required for settlement"
@@ -156,8 +156,9 @@ def _one_payment(total: str) -> Rule:
 
 
 def _about_payments(tag: str) -> Rule:
-    """Return the rule that a message about earlier payments lists each of them in a `tag`
-    element.
+    """Return a validation rule that requires a message to list the earlier payments it refers to.
+
+    The message must have at least one element at the path `tag`.
     """
 
     def rule(message: Element, _: Element) -> Iterator[RuleViolation]:
@@ -177,7 +178,10 @@ def _named(payment: Element, _: Element) -> Iterator[RuleViolation]:
 
 
 def _named_status(payment: Element, message: Element) -> Iterator[RuleViolation]:
-    """Require a UETR in a payment status, unless it is for a customer's order, which needs none."""
+    """Require a status report entry to identify its payment by UETR.
+
+    The status of a payment from a customer's message (pain.001) is exempt.
+    """
     if not (payment.words("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
         yield from _named(payment, message)
 

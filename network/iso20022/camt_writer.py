@@ -146,8 +146,10 @@ def _yes(value: bool) -> str:
 
 
 def _own_account(servicer: Agent, report: Report) -> str:
-    """Return the `Acct` element of a report, the only account element that includes its
-    servicer.
+    """Return the `Acct` element for the account being reported, including the bank that services
+    it.
+
+    The other account elements of a report omit the servicer.
     """
     plain = account("Acct", report.account).removesuffix("</Acct>")
     return f"{plain}{agent('Svcr', servicer)}</Acct>"

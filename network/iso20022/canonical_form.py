@@ -56,8 +56,9 @@ class Writer:
         self._pieces.append(f"</{tag}>")
 
     def settle(self) -> None:
-        """Encode the pending text as bytes, which use a tenth of the memory. Call this
-        periodically.
+        """Compact the buffered XML strings into bytes, which use a tenth of the memory.
+
+        Call this periodically while writing a large message.
         """
         self._written += "".join(self._pieces).encode()
         self._pieces.clear()
@@ -67,8 +68,9 @@ class Writer:
         return bytes(self._written)
 
     def take(self) -> bytes:
-        """Return and discard the bytes written since the last call, adding them to the running
-        hash.
+        """Return the canonical XML written since the last call, and clear the buffer.
+
+        The returned bytes are added to the message's running hash.
         """
         taken = self.content()
         self._written.clear()
@@ -76,7 +78,9 @@ class Writer:
         return taken
 
     def hash_of_taken(self) -> bytes:
-        """Return the SHA-256 of all bytes that `take` has returned."""
+        """Return the SHA-256 of all canonical XML that has been drained from the buffer with
+        `take()`.
+        """
         return self._hashed.digest()
 
 

@@ -29,8 +29,10 @@ class DocumentReader:
     def __init__(
         self, root: str, namespace: str, content: Group, line: int, in_orders: bool = False
     ) -> None:
-        """Start reading. With `in_orders`, a pain.001's orders are passed on as they end, and not
-        kept.
+        """Start validating an AppHdr or Document element.
+
+        With `in_orders`, each credit transfer of a pain.001 is passed on as soon as it has been
+        read, and is not kept in memory.
         """
         self.line = line
         self.faults: list[Fault] = []
@@ -176,8 +178,9 @@ class DocumentReader:
                 self._misfit(f"must be preceded by {missing.tag}, which is missing")
 
     def _later(self, above: Element, part: Part) -> str:
-        """Return the first earlier sibling that should follow `part`, or "" if the error is not
-        listed.
+        """Return the tag that an out-of-order element should have preceded, for the error message.
+
+        Returns "" once the maximum number of listed errors is reached.
         """
         group = above.content
         if len(self.faults) == bounds.FAULTS_MAX or not isinstance(group, Group):
@@ -232,7 +235,9 @@ class DocumentReader:
             element.text = kind.plain(text)
 
     def _finish(self, element: Element, group: Group) -> None:
-        """Complete a group: sum its payments, apply its business rules and build its value."""
+        """Finish an element that has children: total its payments, apply business rules and parse
+        it.
+        """
         name = group.name
         if name in PAYMENTS:
             amount = next(
@@ -262,7 +267,9 @@ class DocumentReader:
             self.writer.settle()
 
     def _is_original_address(self, name: str) -> bool:
-        """Return whether the group is an address inside a quoted original payment."""
+        """Return whether the element is a postal address within the copied details of an earlier
+        payment.
+        """
         return name == "Address" and any(
             isinstance(each.content, Group) and each.content.name == _ORIGINAL_PAYMENT
             for each in self._stack
@@ -270,13 +277,18 @@ class DocumentReader:
 
 
 def _cut_group(element: Element) -> str:
-    """Return the element's group name if it is a pain.001 batch or order, otherwise ""."""
+    """Return the element's type name if a pain.001 is split at this element, otherwise "".
+
+    A pain.001 is split at its batches and at their individual credit transfers.
+    """
     content = element.content
     return content.name if isinstance(content, Group) and content.name in CUT else ""
 
 
 def _place_of(element: Element, group: Group) -> int:
-    """Return an element's position in its group's sequence, or -1 if it does not belong there."""
+    """Return the position that the schema gives an element within its parent, or -1 if not
+    allowed.
+    """
     part = group.parts.get(element.tag)
     return -1 if part is None else part.place
 

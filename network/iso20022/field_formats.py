@@ -1,7 +1,7 @@
-"""Formats of text fields, each with a schema-level check (`misfit`) and a semantic one (`fault`).
+"""Validation rules for the text fields of ISO 20022 messages.
 
-`plain` normalizes a value for the canonical form. Amounts depend on their currency, so `amounts`
-validates them.
+Each format has a schema-level check (`misfit`) and a semantic one (`fault`). `plain` normalizes a
+value for the canonical form. Amounts depend on their currency, so `amounts` validates them.
 """
 
 import re
@@ -161,8 +161,10 @@ def _binary_misfit(text: str) -> str | None:
 
 
 def _id_fault(text: str) -> str | None:
-    """Validate an id that other systems repeat (CBPR+): SWIFT character set X, with limited
-    slashes.
+    """Check a message or payment id against the CBPR+ character rules, and return an error or None.
+
+    Other systems repeat these ids, so they must use SWIFT character set X, with no leading,
+    trailing or double slash.
     """
     if text.startswith("/") or text.endswith("/") or "//" in text:
         return "must not start or end with a slash, or contain two in a row"

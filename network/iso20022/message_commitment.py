@@ -13,7 +13,10 @@ SALT_BYTES: Final = 32
 
 
 def message_root(salt: bytes, content_hash: bytes) -> bytes:
-    """Return a payment's `payload_root`, derived from the salt and the message's content hash."""
+    """Return the salted hash with which a ledger payment commits to its ISO 20022 message.
+
+    The payment carries it in its `payload_root` field.
+    """
     if len(salt) != SALT_BYTES or len(content_hash) != 32:
         raise ValueError("the salt and the content hash must be 32 bytes each")
     return _ROOT.hash(salt + content_hash)

@@ -1,7 +1,8 @@
-"""Proofs of which message a settled payment was for: the message, its salt and the receipt.
+"""Proofs that a settled payment belongs to a specific ISO 20022 message.
 
-Either bank can create one from its own data, and anyone can verify it with only the genesis
-document. Two valid proofs for the same payment always contain the same message.
+A proof consists of the message, its salt and the payment's receipt. Either bank can create one from
+its own data, and anyone can verify it with only the genesis document. Two valid proofs for the same
+payment always contain the same message.
 """
 
 import re
@@ -41,8 +42,9 @@ class MessageProof:
 
 
 def proof_of(document: bytes, salt: bytes, receipt: Receipt) -> MessageProof:
-    """Build a message proof, omitting the receipt's AML findings, which are for the payer's
-    bank.
+    """Build a proof that a settled payment belongs to an ISO 20022 message.
+
+    The receipt's AML findings are omitted, because they are meant for the payer's bank.
     """
     if isinstance(receipt, Receipt2):
         receipt = structs.replace(receipt, findings=None)

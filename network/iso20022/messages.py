@@ -169,7 +169,7 @@ class _Finder:
                 self._header = None
 
     def take(self) -> list[Message]:
-        """Return the messages and orders that were completed since the last call."""
+        """Return the messages parsed since the last call, including those split from a pain.001."""
         if self._reading is not None:
             self._take_orders(self._reading)
         found, self._messages = self._messages, []
@@ -190,9 +190,7 @@ class _Finder:
         self._count += 1
 
     def all(self) -> tuple[Message, ...]:
-        """Return all messages that `take` has not returned yet. Call this at the end of the
-        file.
-        """
+        """Return the remaining parsed messages. Call this at the end of the file."""
         self._report_orphan_header()
         if not self._count:
             raise Unreadable(
@@ -209,8 +207,10 @@ class _Finder:
             self._add(_refused(self._header_name, header.line, header))
 
     def _leave(self) -> None:
-        """Handle the end of a wrapper element, reporting it if it looks like an intended
-        message.
+        """Handle the end tag of an element that is outside any recognized message.
+
+        Reports an error if the element holds a message as escaped text, or is an AppHdr or Document
+        without an ISO 20022 namespace.
         """
         name, line, seen = self._around.pop()
         namespace, _, tag = name.rpartition(" ")

@@ -1,4 +1,4 @@
-"""Splits a pain.001 while it is read, turning each order into a self-contained pain.001.
+"""Splits a pain.001 while it is read, into one self-contained pain.001 per credit transfer (order).
 
 A file's orders are therefore never all in memory. Whether they may be paid is known only at the end
 of the message, when its totals can be checked.
@@ -53,7 +53,9 @@ class OrderSplitter:
             self._batch_head = _of_one(before)
 
     def ends(self, order: Element, batch: Element, message: Element, sound: bool) -> None:
-        """Handle the end of an order. It is dropped unless `sound`, meaning no errors have been
+        """Turn a credit transfer that has just been read into its own pain.001.
+
+        The transfer is dropped if `sound` is false, which means that validation errors have been
         found.
         """
         written = self._writer.take()
@@ -74,7 +76,7 @@ class OrderSplitter:
 
 
 def _of_one(head: bytes) -> bytes:
-    """Adjust the XML that precedes the orders for a single order: a count of 1 and no control
+    """Rewrite a pain.001's header XML for a single payment: set the count to 1, drop the control
     sum.
     """
     return _SUM.sub(b"", _COUNT.sub(b"<NbOfTxs>1</NbOfTxs>", head, count=1), count=1)

@@ -179,7 +179,9 @@ def order_status(
 def orders_rejected(
     by: Writer, about: Message, reason: str, text: str, now: datetime, number: str
 ) -> bytes:
-    """Return a pain.002 that rejects a whole pain.001, which may have validation errors."""
+    """Return a pain.002 that rejects a whole pain.001. This also works if the pain.001 is
+    invalid.
+    """
     message_id = about.reference if about.content is None else about.content.message_id
     group = leaf("GrpSts", "RJCT") + _customer_reason(by, about, reason, text)
     return _customer_report(by, about, message_id or "NOTPROVIDED", group, "", now, number)
@@ -222,7 +224,10 @@ def _customer_reason(by: Writer, about: Message, reason: str | None, text: str |
 
 
 def _in_2009(by: Writer) -> Writer:
-    """Identify the bank by name if the 2009 schemas do not allow its BIC."""
+    """Adapt the responding bank's identity to the 2009 ISO 20022 schemas.
+
+    If those schemas do not allow the bank's BIC, the bank is identified by name instead.
+    """
     if by.bic is None or re.fullmatch(BIC_2009, by.bic):
         return by
     return replace(by, bic=None, name=by.name or by.bic)
@@ -322,11 +327,11 @@ def rejection_file(
 def forwarded_file(
     by: Writer, canonical: bytes, header: Header | None, now: datetime, number: str
 ) -> bytes:
-    """Return the file that delivers the payer's document, unchanged, to the payee's bank's payment
-    hub.
+    """Return the file that forwards a payer's message, unchanged, to the receiving bank's own
+    system.
 
-    `by` is the payee's bank. If the message had a header, it gets a new one with the same sender
-    and the id `number`.
+    `by` is the payee's bank, whose payment hub receives the file. If the message had a header, it
+    gets a new one with the same sender and the id `number`.
     """
     text = canonical.decode()
     if header is None:
@@ -375,7 +380,10 @@ def _payment(by: Writer, about: Message, order: int | None) -> _About:
 
 
 def _ordered(by: Writer, about: Message, content: values.Initiation, order: int) -> _About:
-    """Describe one customer order, including its position because its ids may not be unique."""
+    """Collect the details that identify one payment of a pain.001 in a status report.
+
+    They include the payment's position in the message, because its ids may not be unique.
+    """
     customer = None if about.header is None else about.header.sender
     orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
     batch, ordered = _nth(orders, order if len(orders) > 1 else 1)
@@ -394,7 +402,11 @@ def _nth(payments: Sequence[_T], number: int) -> _T:
 
 
 def _resolved(case: values.Case | None) -> str:
-    """Return the `RslvdCase` element, or "" if the case's creator has no public identifier."""
+    """Return the `RslvdCase` element, which names the investigation that a recall response
+    resolves.
+
+    Returns "" if there is no investigation case or its creator has no public identifier.
+    """
     creator = "" if case is None else either("Cretr", case.creator)
     return branch("RslvdCase", leaf("Id", case.case_id), creator) if case and creator else ""
 
@@ -424,7 +436,9 @@ def _reason(
 
 
 def _wrapped(text: str, lines_max: int) -> list[str]:
-    """Split a text into lines between words. Lines keep their spaces, so they join to the text."""
+    """Wrap text into lines at word boundaries, keeping the spaces so that the lines can be
+    rejoined.
+    """
     return wrap(
         " ".join(text.split()),
         _LINE_LENGTH_MAX,
@@ -458,8 +472,10 @@ def _header(
     now: datetime,
     number: str,
 ) -> str:
-    """Return an AppHdr of the same version as `about`. A side without an identifier is this
-    bank.
+    """Return the business application header (AppHdr) for an outgoing message.
+
+    It has the same version as the original header `about`. A sender or receiver without an
+    identifier defaults to this bank.
     """
     us = agent("FIId", by.agent)
     content = branch(

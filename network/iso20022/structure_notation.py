@@ -63,7 +63,11 @@ def compile_groups(*texts: str) -> dict[str, Group]:
 
 
 def _spelled_out(parts: str) -> str:
-    """Expand each `&Tag` to three optional agents and their accounts."""
+    """Expand the `&Tag` shorthand in a message definition.
+
+    It stands for three optional agent elements, Tag1 to Tag3, each with an optional account
+    element.
+    """
     return re.sub(
         r"&(\w+)",
         lambda found: " ".join(
@@ -95,7 +99,9 @@ def _content(what: str, groups: dict[str, Group]) -> Group | Format:
 
 @cache
 def _coded(length_max: int) -> Group:
-    """Return the group for a choice between an external code and proprietary text."""
+    """Return the definition of an element that holds an ISO code (`Cd`) or proprietary text
+    (`Prtry`).
+    """
     group = Group("code", choice=True)
     _fill(group, f"Cd:{length_max} Prtry:35", {})
     return group

@@ -111,7 +111,9 @@ def _remittance(element: Element | None) -> values.Remittance:
 
 
 def _structured(part: Element) -> str:
-    """Return a `Strd` element as canonical XML in its 2019 form."""
+    """Return structured remittance information (`Strd`) as canonical XML in the 2019 schema
+    version.
+    """
     writer = Writer()
     _write(part, writer)
     text = writer.content().decode()
@@ -144,10 +146,10 @@ def _reasons(element: Element, tag: str) -> tuple[values.Reason, ...]:
 
 
 def _group(payment: Element, message: Element) -> Element | None:
-    """Return the group-level element for the original message, if there is exactly one.
+    """Return the element that identifies the original message for all payments in this message.
 
-    It precedes the payments, so only the first children are searched. A full search would get
-    slower with each payment.
+    Returns None unless there is exactly one such element. It precedes the payments, so only the
+    first children are searched. A full search would get slower with each payment.
     """
     before = takewhile(lambda each: each.tag != payment.tag, message.children[:3])
     named = [each for each in before if each.tag in ("OrgnlGrpInf", "OrgnlGrpInfAndSts")]
@@ -325,7 +327,10 @@ def _built(element: Element, tag: str, kind: type[_T]) -> tuple[_T, ...]:
 
 
 def batch(batch: Element, _: Element | None = None) -> values.Batch:
-    """Build a `Batch` from a `PmtInf` element, with the orders that it still contains."""
+    """Build a `Batch` from a pain.001's payment information block (`PmtInf`).
+
+    Credit transfers that were already split off during streaming are not included.
+    """
     return values.Batch(
         _text(batch, "PmtInfId"),
         _text(batch, "ReqdExctnDt/Dt", "ReqdExctnDt/DtTm", "ReqdExctnDt"),
@@ -369,7 +374,11 @@ def _recalled_payment(payment: Element, message: Element) -> values.RecalledPaym
 
 
 def _recalled(part: Element, case: values.Case | None) -> Iterator[values.RecalledPayment]:
-    """Yield the recalled payments of one original message, applying group-level ids and case."""
+    """Yield the payments that a recall asks to cancel from one original message.
+
+    A payment without its own original message id or investigation case inherits it from the
+    enclosing elements.
+    """
     group = part.find("OrgnlGrpInfAndCxl")
     case = _case(group) or case
     for payment in _built(part, "TxInf", values.RecalledPayment):
@@ -438,7 +447,10 @@ def _report_request(message: Element, _: Element) -> values.ReportRequest:
 
 
 def initiation(message: Element, _: Element | None = None) -> values.Initiation:
-    """Build an `Initiation` from a pain.001, with the batches that it still contains."""
+    """Build an `Initiation` from a pain.001 element.
+
+    Batches that were already split off during streaming are not included.
+    """
     return values.Initiation(
         _text(message, "GrpHdr/MsgId"),
         _text(message, "GrpHdr/CreDtTm"),

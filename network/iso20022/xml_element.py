@@ -63,7 +63,9 @@ class Element:
         return first.find(path) if first is not None and first.tag == "GrpHdr" else None
 
     def sum_up(self, parts: "Iterable[Element]") -> None:
-        """Add the payment counts and totals of `parts` to this element's."""
+        """Add the payment counts and amount totals of the given child elements to this element's
+        totals.
+        """
         for part in parts:
             self.payments += part.payments
             known = self.total is not None and part.total is not None

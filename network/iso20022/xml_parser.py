@@ -131,7 +131,11 @@ class _Document:
     """The parser for one XML document within a file."""
 
     def __init__(self, listener: Listener, line: int, encoding: str | None) -> None:
-        """Create the parser. `encoding` is the file's encoding, or None for its first document."""
+        """Create the parser for one of the XML documents in a file.
+
+        `encoding` is the encoding that the file started in, or None if this is the file's first
+        document.
+        """
         self._listener = listener
         self._encoding = encoding
         self._declared: str | None = None
@@ -165,8 +169,10 @@ class _Document:
         return line
 
     def feed(self, piece: bytes, place: int, last: bool) -> tuple[bytes, int] | None:
-        """Parse a chunk from offset `place`. If the document ends early, return (chunk, next
-        offset).
+        """Parse the next chunk of the file, starting at offset `place`.
+
+        If another XML document begins in the chunk, return (chunk, offset of that document).
+        Otherwise return None.
         """
         self._begins = self._begins or piece[place : place + 1] == b"<"
         try:
@@ -200,8 +206,10 @@ class _Document:
         self._declared = encoding
 
     def _agree(self) -> None:
-        """Reject a later document whose encoding differs from the file's, as it would be
-        misread.
+        """Reject an XML document whose encoding differs from that of the first document in the same
+        file.
+
+        The whole file is decoded with one encoding, so the document would be misread.
         """
         if self._encoding is not None and not is_compatible_encoding(
             self._encoding, self._declared

@@ -1,4 +1,7 @@
-"""AML findings that accompany a receipt, while the outcome holds only a blinded commitment to them.
+"""The results of a payment's anti-money-laundering (AML) checks, called findings.
+
+Findings accompany a receipt. The payment's outcome on the ledger holds only a salted hash of them,
+which is a blinded commitment.
 
 In version 1, findings are part of the outcome, so a payee's receipt reveals the payer's totals.
 From version 2, only the payer's bank and the supervisor receive the findings, and any holder can
@@ -67,7 +70,11 @@ class Finding2(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class ShownFindings(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A payment's AML findings and blinding value, which together open the outcome's commitment."""
+    """The results of a payment's AML checks, with the salt needed to verify them against their
+    hash.
+
+    The payment's outcome stores that hash as its commitment to the findings.
+    """
 
     version: Annotated[int, Meta(ge=1, le=1)]
     blind: Annotated[bytes, Meta(min_length=BLIND_BYTES, max_length=BLIND_BYTES)]
@@ -78,15 +85,23 @@ SHOWN_FINDINGS: Final = Codec(ShownFindings, bytes_max=8_192)
 
 
 def blinds_for(seeds_and_digests: Sequence[bytes]) -> list[bytes]:
-    """Derive a 16-byte blinding value from each (sender's account seed ‖ transaction digest)."""
+    """Derive the 16-byte salt that hides each payment's AML findings in their hash commitment.
+
+    Each input is the sender's account seed followed by the transaction digest.
+    """
     return [hashed[:BLIND_BYTES] for hashed in leaf_hashes(seeds_and_digests)]
 
 
 def fits(shown: ShownFindings, findings_hash: bytes) -> bool:
-    """Return whether `shown` matches the findings commitment of an outcome."""
+    """Return whether disclosed AML findings match the hash that the payment's outcome stores for
+    them.
+    """
     return commitments_to([SHOWN_FINDINGS.encode(shown)]) == [findings_hash]
 
 
 def commitments_to(shown: Sequence[bytes]) -> list[bytes]:
-    """Return the 32-byte commitment to each encoded `ShownFindings`."""
+    """Return the 32-byte hash commitment to each payment's AML findings.
+
+    Each input is an encoded `ShownFindings`, which includes the salt.
+    """
     return leaf_hashes(shown)

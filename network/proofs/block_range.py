@@ -1,5 +1,7 @@
-"""Wire format of a block range: consecutive final blocks with their transactions and a quorum
-certificate. Nodes serve it, and the books service stores it."""
+"""Wire format of consecutive final blocks, with their transactions and a quorum certificate.
+
+Nodes serve such block ranges, and the books service (the indexer) stores them.
+"""
 
 from typing import Annotated, Final, Literal
 

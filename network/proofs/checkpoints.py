@@ -1,7 +1,8 @@
-"""Checkpoints: a block hash and history root with one aggregate BLS12-381 signature of a quorum.
+"""Checkpoints: compact commitments to the block history, signed by a quorum of validators.
 
-This module defines their content, quorum rule, file format and verification. A checkpoint at height
-h covers a tree of h + 1 block hashes, including its own.
+A checkpoint has a block hash, the Merkle root over all block hashes so far, and one aggregate
+BLS12-381 signature. This module defines their content, quorum rule, file format and verification. A
+checkpoint at height h covers a tree of h + 1 block hashes, including its own.
 
 `tallystick.node.core.sync.checkpoints` decides when validators sign. The signature scheme is in
 `tallystick.network.wire.bls`, and the text form for log witnesses is in
@@ -59,8 +60,9 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A checkpoint statement with a quorum's aggregate signature. It is 190 bytes for any set
-    size.
+    """A checkpoint of the block history, with the aggregate signature of a quorum of validators.
+
+    Its size is 190 bytes, regardless of the number of validators.
     """
 
     statement: Statement
@@ -72,7 +74,10 @@ class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class StoredCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A checkpoint as a node stores and serves it, with Ed25519 signatures over its signed note."""
+    """A checkpoint as a node stores and serves it, with the signatures for its text form.
+
+    The text form is a transparency log signed note, which each validator signs with Ed25519.
+    """
 
     checkpoint: Checkpoint
     lines: Annotated[tuple[CertVote, ...], Meta(max_length=bounds.MEMBERS_MAX)]
@@ -101,8 +106,9 @@ def is_due(parameters: Parameters, height: int, time_ms: int, parent_time_ms: in
 
 
 def origin_of(genesis: Genesis) -> str:
-    """Return the log's globally unique origin, which identifies the network and lane in signed
-    notes.
+    """Return the globally unique name (origin) of this ledger's transparency log.
+
+    It identifies the network and lane in signed notes.
     """
     return f"tallystick/{genesis_hash(genesis).hex()}/{genesis.lane}"
 
@@ -147,7 +153,10 @@ def check_checkpoint(
 
 
 def note_of(kept: StoredCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
-    """Convert a checkpoint to a signed note with one signature line per validator that signed."""
+    """Convert a checkpoint to the text format of transparency logs (a signed note).
+
+    The note has one signature line for each validator that signed.
+    """
     origin = origin_of(genesis)
     lines = [
         ed25519_line(NoteKey(origin, members.vote_keys[line.signer]), line.signature)
@@ -207,7 +216,8 @@ def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict
 
 
 def _check_possession(genesis: Genesis, members: MemberSet) -> None:
-    """Check the genesis validators' proofs of possession, and that no checkpoint key is repeated.
+    """Check that each genesis validator proved possession of its BLS key, and that no key is
+    shared.
 
     Raises `Refused(BAD_CERTIFICATE)` otherwise. A quorum verified the proofs of later validators
     when they joined.

@@ -1,4 +1,4 @@
-"""Evidence of equivocation: two conflicting statements signed by one validator for one position.
+"""Evidence that a validator equivocated: it signed two conflicting consensus messages.
 
 The evidence can be checked from its bytes and the signer's key alone. An honest validator's
 double-sign guard never signs such a pair, even across crashes, restarts and view changes. Within an
@@ -57,8 +57,9 @@ class Said(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     @property
     def statement(self) -> tuple[bytes, int, int, int]:
-        """The fields that must not conflict. The parent is omitted, because the block hash covers
-        it.
+        """The fields that are compared to decide whether two signed messages conflict.
+
+        The parent block's hash is omitted, because the block hash covers it.
         """
         return self.link, self.certificate_phase, self.certificate_view, self.certificate_height
 
@@ -102,7 +103,10 @@ def block_statement(link: Link, parent_link: Link, signature: bytes) -> Said:
 def view_change_statement(
     phase: int, view: int, height: int, link: bytes, signature: bytes
 ) -> Said:
-    """Build the evidence statement for a view change. Pass zeros if it has no certificate."""
+    """Convert a signed view-change message to the form used in equivocation evidence.
+
+    If the message carries no quorum certificate, pass zeros for the certificate's fields.
+    """
     return Said(link, _NOTHING, phase, view, height, signature)
 
 

@@ -62,7 +62,9 @@ def name_of(file: EvidenceFile, genesis: Genesis) -> str:
 
 
 def evidence_to_document(file: EvidenceFile) -> dict[str, Any]:
-    """Convert evidence to a JSON object, with hex bytes, the kind by name, and any `epochs`
+    """Convert equivocation evidence to a JSON object.
+
+    Bytes are written as hex and the message type by name. Any validator set changes (`epochs`) come
     last.
     """
     evidence = file.evidence

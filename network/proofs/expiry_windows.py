@@ -1,12 +1,14 @@
-"""The formats of expiry windows, which record every ordered transaction by its deadline.
+"""Formats of the state records that group the ledger's transactions by deadline.
+
+An expiry window holds every ordered transaction whose deadline falls in one time period.
 
 An entry is account (20 bytes) ‖ id (32) ‖ digest (32) ‖ flag (1) ‖ body id (32). An open window's
 record has an entry count and a running hash. Once no block can add to the window, its sorted
 entries become the leaves of an RFC 6962 tree. The `windows` record marks the time before which all
 windows are closed; a closed window without a record had no entries.
 
-`tallystick.contracts.replay_protection` closes windows, and `tallystick.network.proofs.non_inclusion` builds
-non-inclusion proofs on them.
+`tallystick.contracts.replay_protection` closes windows, and
+`tallystick.network.proofs.non_inclusion` builds non-inclusion proofs on them.
 """
 
 from typing import Annotated, Final
@@ -45,24 +47,35 @@ _RUNNING = Tag(b"tallystick/window")
 
 
 def window_key(start_ms: int) -> bytes:
-    """Return the state key of the expiry window that starts at `start_ms`, a multiple of
-    `window_ms`.
+    """Return the state key of the record for one period of transaction deadlines (an expiry
+    window).
+
+    `start_ms` is the start of the period, a multiple of `window_ms`.
     """
     return b"window/" + start_ms.to_bytes(8, "big")
 
 
 def window_start(time_ms: int, window_ms: int) -> int:
-    """Return the start of the expiry window that contains `time_ms`."""
+    """Round a transaction deadline down to the start of its fixed-length period (its expiry
+    window).
+    """
     return time_ms - time_ms % window_ms
 
 
 def next_running(running: bytes, entries: bytes) -> bytes:
-    """Extend an open window's running hash with one block's concatenated entries."""
+    """Add one block's transactions to the running hash of those with deadlines in the same period.
+
+    `entries` holds the block's concatenated entries for that period's expiry window, which must be
+    open.
+    """
     return _RUNNING.hash(running + entries)
 
 
 class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The state record of an expiry window that is not closed yet."""
+    """The count and running hash of the transactions so far whose deadlines fall in one period.
+
+    This is the state record of an expiry window that is not closed yet.
+    """
 
     count: U64
     blocks: U64
@@ -73,9 +86,10 @@ class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The permanent state record of a closed expiry window. Empty windows have no record.
+    """The final count and Merkle root of the transactions whose deadlines fell in one past period.
 
-    It has one field fewer than `OpenWindow`, so a running hash cannot be passed off as a root.
+    This is the permanent state record of a closed expiry window. Empty windows have no record. It
+    has one field fewer than `OpenWindow`, so a running hash cannot be passed off as a root.
     """
 
     count: Annotated[int, Meta(ge=1, le=2**63 - 1)]
@@ -83,9 +97,10 @@ class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class WindowsMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `windows` record, which tracks the progress of closing expiry windows.
+    """The state record that tracks which periods of transaction deadlines have been finalized.
 
-    Windows are identified by their start time in milliseconds.
+    Its key is `windows`. Each period is an expiry window, identified by its start time in
+    milliseconds. Closing a window finalizes its transactions in a Merkle tree.
     """
 
     format: Annotated[int, Meta(ge=1, le=1)]
@@ -111,5 +126,8 @@ _TWO_FIELDS: Final = b"\x92"
 
 
 def window_record(value: bytes) -> OpenWindow | ClosedWindow:
-    """Decode the record of an open or closed expiry window, or raise `Refused`."""
+    """Decode the state record that summarizes the transactions with deadlines in one period.
+
+    The period's expiry window may be open or closed. Raises `Refused` if the record is invalid.
+    """
     return (CLOSED_WINDOW if value.startswith(_TWO_FIELDS) else OPEN_WINDOW).decode(value)

@@ -1,4 +1,4 @@
-"""The state records for governed settings: AML limits, tiers, roles and reviewers.
+"""Ledger state records for AML limits, customer verification tiers, roles and payment reviewers.
 
 Each record stores who signed the change and at which height. A change must include the digest of
 every value that it replaces (`replaced`). The digest covers the height and the transaction that set
@@ -69,7 +69,7 @@ Id = Annotated[bytes, Meta(max_length=32)]
 
 
 class GenesisLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One version of an AML limit in the genesis format, without a signer."""
+    """An AML limit as it is stored at genesis, without a record of who set it."""
 
     rule: Annotated[int, Meta(ge=1, le=30)]
     version: Annotated[int, Meta(ge=1, lt=2**32)]
@@ -87,24 +87,31 @@ class Limit(GenesisLimit, frozen=True):
 
 
 class GenesisLimits(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `rules` record in its genesis format, used until a limit is first changed."""
+    """The state record of all AML limits, in the format used from genesis until a limit first
+    changes.
+
+    Its key is `rules`.
+    """
 
     format: Literal[1]
     entries: Annotated[tuple[GenesisLimit, ...], Meta(max_length=LIMITS_MAX)]
 
 
 class LimitsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `rules` record after the first change, sorted by rule, asset, tier and version."""
+    """The state record of all AML limits, in the format used once any limit has changed.
+
+    Its key is `rules`. Entries are sorted by rule, asset, tier and version.
+    """
 
     format: Literal[2]
     entries: Annotated[tuple[Limit, ...], Meta(max_length=LIMITS_MAX)]
 
 
 class ScoreRule(Struct, frozen=True, gc=False):
-    """The settings of the fraud score rule (R28).
+    """The settings of the rule that holds or reports payments with a high fraud score.
 
-    They are packed into the limit's decimal digits as `MMNHSSSSS`, so that they are signed and
-    changed together.
+    The rule's code is R28. The settings are packed into its limit's decimal digits as `MMNHSSSSS`,
+    so that they are signed and changed together.
     """
 
     high_points: int
@@ -118,13 +125,18 @@ class ScoreRule(Struct, frozen=True, gc=False):
 
     @property
     def limit(self) -> int:
-        """The settings packed into one integer, as stored in a change and in the `rules` record."""
+        """The fraud score settings packed into one integer, which is signed and stored like an AML
+        limit.
+        """
         choices = self.within_ms * 100 + self.none_waits * 10 + self.high_waits
         return choices * 100_000 + self.high_points
 
     @classmethod
     def of(cls, limit: int) -> "ScoreRule | None":
-        """Unpack a limit value. Returns None for `SCORES_OFF` and for invalid values."""
+        """Unpack the fraud score settings from the integer in which the ledger stores them.
+
+        Returns None if scoring is turned off (`SCORES_OFF`) or the value is invalid.
+        """
         choices, points = divmod(limit, 100_000)
         within_ms, none, high = choices // 100, choices // 10 % 10, choices % 10
         if points > SCORE_MAX or max(none, high) > 1 or within_ms > SCORE_WITHIN_MS_MAX:
@@ -133,9 +145,10 @@ class ScoreRule(Struct, frozen=True, gc=False):
 
 
 class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `tier/` ‖ account, which stores who last changed the account's tier.
+    """The state record of who last changed an account's customer verification level (tier).
 
-    It exists only after a tier change. The effective tier is in the account's own record.
+    Its key is `tier/` ‖ account. It exists only after a tier change. The effective tier is in the
+    account's own record.
     """
 
     format: Literal[1]
@@ -146,7 +159,10 @@ class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `role/` ‖ name, which stores the account that holds the role."""
+    """The state record of which account holds a governance role.
+
+    Its key is `role/` ‖ role name.
+    """
 
     format: Literal[1]
     holder: Bytes20
@@ -160,8 +176,9 @@ class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The record `appointed/` ‖ bank id (u32), which lists the reviewers that the bank
-    appointed.
+    """The state record of the reviewers that a bank has appointed to release or deny held payments.
+
+    Its key is `appointed/` ‖ bank id (u32).
     """
 
     format: Literal[1]
@@ -185,7 +202,10 @@ class AssetsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class GovernorActivityRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `life` record, which stores the block time of the governor's most recent activity."""
+    """The state record of when the governor (the network's administrator account) was last active.
+
+    Its key is `life`, and the time is a block time.
+    """
 
     format: Literal[1]
     time_ms: TimeMs
@@ -215,8 +235,9 @@ def appointment_key(participant: int) -> bytes:
 
 
 def limits_in(record: bytes | None) -> tuple[Limit, ...]:
-    """Decode a `rules` record in either format. None gives no limits; invalid bytes raise
-    `Refused`.
+    """Decode the state record that lists all AML limits, in either of its two formats.
+
+    A missing record (None) gives no limits. Invalid bytes raise `Refused`.
     """
     if record is None:
         return ()
@@ -230,7 +251,10 @@ def _fields(entry: GenesisLimit) -> tuple[int, int, int, str, int, int]:
 
 
 def latest(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
-    """Return the newest version of each limit by (rule, asset, tier), even if not yet in force."""
+    """Return the newest version of each AML limit, even if it is not yet in force.
+
+    The result is keyed by (rule, asset, tier).
+    """
     return {
         (each.rule, each.asset, each.tier): each
         for each in sorted(limits, key=lambda each: each.version)
@@ -243,9 +267,9 @@ def in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
 
 
 def limits_after(limits: Iterable[Limit], change: Change, height: int) -> tuple[Limit, ...]:
-    """Apply a change that settled at `height`, and return the resulting limits in record order.
+    """Return the AML limits that result from applying a governance transaction at block `height`.
 
-    Versions that can never be in force again are dropped.
+    They are sorted as in the state record. Versions that can never be in force again are dropped.
     """
     limits = tuple(limits)
     now, fresh = latest(limits), []
@@ -264,8 +288,9 @@ def _place(limit: Limit) -> tuple[int, str, int, int]:
 
 
 def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
-    """Yield the limits that are in force at or after `next_height`. Input is newest version
-    first.
+    """Yield the AML limit versions that apply to the next block or a later one, dropping the rest.
+
+    The input must list the newest version of each limit first.
     """
     of, earliest = None, 0
     for each in limits:
@@ -276,8 +301,9 @@ def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
 
 
 def replaced(value: Limit | TierRecord | RoleRecord | AppointmentRecord | None) -> bytes:
-    """Return the 32-byte digest that a change must include to replace `value`, or zeros for
-    None.
+    """Return the 32-byte digest of a setting's current value, or zeros if the setting has none.
+
+    A transaction must include this digest to replace the value, as in a compare-and-swap.
     """
     if value is None:
         return ZERO

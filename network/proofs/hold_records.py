@@ -1,4 +1,6 @@
-"""The state records for held payments and attestations.
+"""State records for payments held for manual review, and for signed statements about payments.
+
+Such a statement (an attestation) comes from an approved service, for example with a fraud score.
 
 A held payment's key starts with the payer's bank, so a bank's reviewers find only their own cases.
 Reviewers are listed in
@@ -45,10 +47,10 @@ class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
 
 class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The state record of a service's attestation about a payment, deleted some time after
-    `until_ms`.
+    """The state record of an approved service's statement about a payment, such as a fraud score.
 
-    Its key is `attested/` ‖ service's account ‖ payment digest.
+    Its key is `attested/` ‖ service's account ‖ payment digest. It is deleted some time after
+    `until_ms`.
     """
 
     format: Literal[1]

@@ -237,7 +237,9 @@ def document_of(data: bytes) -> object:
 
 
 def _with_transaction(document: object, format_: str) -> dict[str, object]:
-    """Check a document's format tag, and return its fields with the transaction re-encoded."""
+    """Check a JSON proof's format tag and return its fields, with the transaction as hex-encoded
+    bytes.
+    """
     fields = dict(_object(document, "the document"))
     if fields.pop("format", None) != format_:
         raise Refused(RejectReason.MALFORMED, f"the document's format is not {format_}")
@@ -246,7 +248,10 @@ def _with_transaction(document: object, format_: str) -> dict[str, object]:
 
 
 def _raw_to_document(raw: bytes) -> Document:
-    """Convert an encoded transaction to JSON: by field, or as number and bytes for a later type."""
+    """Convert an encoded transaction to a JSON object with named fields.
+
+    A transaction type that this release does not know is written as its type number and raw bytes.
+    """
     later = later_kind(raw)
     if later is not None:
         return {"kind": later, "bytes": raw.hex()}
@@ -397,7 +402,10 @@ def _plain(info: inspect.Type, where: str) -> Forms:
 
 
 def _named(names: Names, where: str, later: int | None) -> Forms:
-    """Return converters that write numbers as names, except for numbers from `later` upwards."""
+    """Return a pair of functions that convert an enumerated value to its JSON name and back.
+
+    Values from `later` upwards belong to newer releases and stay numbers.
+    """
     numbers = {name: number for number, name in names.items()}
 
     def write(number: int) -> str | int | None:

@@ -40,7 +40,11 @@ Fetch = Callable[[str], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Tile:
-    """The coordinates of a tile of hashes or, if `level` is None, of an entry bundle."""
+    """Identifies one static file (tile) of the Merkle tree over all block hashes.
+
+    A tile holds tree hashes. If `level` is None, it is an entry bundle, which holds the block
+    hashes themselves.
+    """
 
     level: int | None
     index: int
@@ -63,8 +67,9 @@ class Tile:
         return f"tile/{level}/{index_path(self.index)}{partial}"
 
     def content(self, log: Log, links: Sequence[bytes]) -> bytes:
-        """Return the tile's bytes from a log that covers it. `links` holds all of the log's block
-        hashes.
+        """Return the content of this tile's file, taken from the Merkle log of block hashes.
+
+        The log must cover the tile. `links` holds all of the log's block hashes.
         """
         start = self.index * WIDTH
         if self.level is not None:
@@ -87,7 +92,10 @@ def index_path(index: int) -> str:
 
 
 def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
-    """Yield the tiles of a log with `size` leaves, except those already full at `since` leaves."""
+    """Yield the static files (tiles) needed to publish a Merkle log with `size` leaves.
+
+    Tiles that were already complete when the log had `since` leaves are skipped.
+    """
     level, count, had = 0, size, since
     while count:
         full, rest = divmod(count, WIDTH)
@@ -119,7 +127,9 @@ class TileLog(MerkleProver):
         return root_of([hashes[32 * each : 32 * each + 32] for each in range(at, at + count)])
 
     def link(self, height: int) -> bytes:
-        """Return the unverified block hash at `height` from the entry bundles."""
+        """Read the hash of the block at `height` from the log's static files, without verifying
+        it.
+        """
         invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
         index, at = divmod(height, WIDTH)
         tile = Tile(None, index, min(WIDTH, self.size - index * WIDTH))
@@ -159,8 +169,9 @@ class TileLog(MerkleProver):
         return content
 
     def _of_full(self, tile: Tile) -> bytes:
-        """Return a partial tile's content from the full tile, or empty bytes if that is
-        unavailable.
+        """Fetch the completed version of a partly filled tile, and cut it to the requested length.
+
+        Returns empty bytes if the completed tile is unavailable.
         """
         full = replace(tile, width=WIDTH)
         try:
@@ -171,7 +182,10 @@ class TileLog(MerkleProver):
 
 
 def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
-    """Return the block hash at `height`, verified against `head`, or raise `Refused(BAD_PROOF)`."""
+    """Fetch the hash of the block at `height` and verify it against a checkpoint's Merkle root.
+
+    Returns the block hash, or raises `Refused(BAD_PROOF)`.
+    """
     if not 0 <= height < head.size:
         raise Refused(
             RejectReason.BAD_PROOF,
@@ -189,7 +203,10 @@ def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
 
 
 def prove_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
-    """Raise `Refused(BAD_PROOF)` unless the tiles prove that `older` is a prefix of `newer`."""
+    """Verify that the block history of a newer checkpoint extends that of an older one.
+
+    The consistency proof is built from the log's tiles. Raises `Refused(BAD_PROOF)` if it fails.
+    """
     if older.origin != newer.origin:
         raise Refused(RejectReason.BAD_PROOF, "the checkpoints belong to different logs")
     if not 1 <= older.size <= newer.size:

@@ -185,7 +185,11 @@ class Log(MerkleProver):
     def __init__(
         self, leaf_hashes: Iterable[bytes] = (), begin: int = 0, peaks: bytes = b""
     ) -> None:
-        """Create a log. `peaks` summarizes the first `begin` leaves, as returned by `Log.peaks`."""
+        """Create an append-only Merkle tree, optionally resuming after a pruned prefix of leaves.
+
+        `begin` is the number of pruned leaves, and `peaks` holds the roots of their complete
+        subtrees, as returned by `Log.peaks`.
+        """
         first = Peaks(begin, peaks)
         self._levels = [bytearray(first.at(depth)) for depth in range(max(1, begin.bit_length()))]
         self._root: bytes | None = None
@@ -267,8 +271,9 @@ class Log(MerkleProver):
 
 
 def _kept_from(begin: int, depth: int) -> int:
-    """Return the index of the first subtree of 2^depth leaves that remains after pruning to
-    `begin`.
+    """Return the index of the first node at one tree level that is kept when old leaves are pruned.
+
+    `begin` is the number of pruned leaves. A node at level `depth` covers 2^depth leaves.
     """
     return begin >> depth & ~1
 
@@ -282,7 +287,11 @@ class Peaks:
     __slots__ = ("_at", "size")
 
     def __init__(self, size: int = 0, joined: bytes = b"") -> None:
-        """Restore a tree of `size` leaves from the result of `joined()`."""
+        """Restore a Merkle tree of `size` leaves from the concatenated roots of its complete
+        subtrees.
+
+        `joined()` returns the roots in this form.
+        """
         invariant(
             len(joined) == 32 * size.bit_count(),
             "the number of subtree roots does not match the tree size",
@@ -296,7 +305,9 @@ class Peaks:
         self.size = size
 
     def at(self, depth: int) -> bytes:
-        """Return the root of the subtree of 2^depth leaves, or empty bytes if there is none."""
+        """Return the stored root of the complete subtree with 2^depth leaves, or empty bytes if
+        none.
+        """
         return self._at.get(depth, b"")
 
     def joined(self) -> bytes:

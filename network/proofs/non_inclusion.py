@@ -1,4 +1,4 @@
-"""Non-inclusion proofs, which show that a transaction was never ordered and never can be.
+"""Non-inclusion proofs, which show that a transaction is in no block and can never be in one.
 
 The digest covers the deadline, so the transaction can only have been ordered into that deadline's
 expiry window. The `WindowsMark` in a certified state shows that the window is closed. The window's
@@ -54,7 +54,10 @@ _VERSION: Final = 1
 
 
 class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An entry of a closed expiry window, with its index and Merkle path."""
+    """A leaf of a sorted Merkle tree that is adjacent to where the absent transaction would be.
+
+    It is an entry of a closed expiry window, with its index and Merkle path.
+    """
 
     index: U64
     entry: Annotated[bytes, Meta(min_length=ENTRY_BYTES, max_length=ENTRY_BYTES)]
@@ -62,8 +65,10 @@ class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The part of a non-inclusion proof that a node supplies: an expiry window at a certified
-    block.
+    """The Merkle proofs with which a node shows that a transaction was never included in a block.
+
+    They show that, as of a certified block, the transaction's expiry window (all ordered
+    transactions with deadlines in the same period) is closed and does not contain it.
     """
 
     mark: WindowsMark
@@ -82,7 +87,8 @@ class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A non-inclusion proof: evidence that a transaction was never ordered and no longer can be.
+    """A non-inclusion proof: evidence that a transaction is in no block and can no longer be in
+    one.
 
     Verify it with `verify_absence`.
 
@@ -108,9 +114,11 @@ ABSENCE = Codec(Absence, bytes_max=bounds.RECEIPT_BYTES_MAX)
 
 
 def lowest_authorized_entry(account: bytes, id_: bytes, digest: bytes) -> bytes:
-    """Return the smallest window entry that the authorized transaction could have.
+    """Return the sort key at which a validly signed transaction would appear in a sorted Merkle
+    tree.
 
-    Entries for copies that the account's keys did not sign sort before it.
+    This is the smallest entry that the transaction could have in its expiry window. Entries for
+    copies that the account's keys did not sign sort before it.
     """
     return account + id_ + digest + AUTHORISED
 
@@ -132,7 +140,10 @@ def verify_absence(absence: Absence, genesis: Genesis) -> Verdict:
 
 
 def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
-    """Like `verify_absence`, but with an existing `Verifier` that may have the block cached."""
+    """Verify a non-inclusion proof with an existing `Verifier`, which may have the block cached.
+
+    Otherwise the same as `verify_absence`.
+    """
     checks = run([("form", lambda: well_formed(ABSENCE, absence))])
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)

@@ -78,7 +78,10 @@ def _check_version(receipt: Receipt) -> None:
 
 
 def _check_waiting(transaction: Transaction, receipt: Receipt) -> None:
-    """Check that only payments are held or queued, and that none settles after its deadline."""
+    """Check that only a payment has a held or queued status, and that it did not settle too late.
+
+    A payment must not settle after its deadline.
+    """
     outcome, time_ms = receipt.outcome, receipt.block.header.time_ms
     interim = outcome.status in INTERIM
     waits = isinstance(transaction, Payment if isinstance(outcome, Outcome2) else Transfer)
@@ -114,7 +117,10 @@ def _check_status(receipt: Receipt) -> None:
 
 
 def _reason(outcome: Outcome) -> RejectReason | None:
-    """Return the outcome's reason. Only version 2 can have reasons from later releases."""
+    """Return the outcome's rejection reason, or None if it has none.
+
+    Only a version 2 outcome can have a reason code that was added in a later release.
+    """
     return (reason_of if isinstance(outcome, Outcome2) else BY_NUMBER.get)(outcome.reason)
 
 
@@ -132,8 +138,10 @@ def _findings(receipt: Receipt) -> Sequence[Finding | Finding2] | None:
 
 
 def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
-    """Check the moved amount: the signed amount if settled, a part for a posted hold, else
-    nothing.
+    """Check that the amount which the outcome reports as moved agrees with the signed transaction.
+
+    A settled payment moves the signed amount, except that a posted hold may move only part of it.
+    Any other outcome moves nothing.
     """
     moved, fits = outcome.moved_minor, not outcome.moved_minor
     if outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
@@ -145,7 +153,7 @@ def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
 
 
 def ended_later(outcome: Outcome) -> bool:
-    """Return whether the outcome resolves a payment that an earlier block ordered."""
+    """Return whether the outcome resolves a payment that was left pending by an earlier block."""
     return isinstance(outcome, Outcome2) and outcome.cause != Cause.TRANSACTION
 
 

@@ -115,8 +115,9 @@ def payment_in(
 def payment_of(
     raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
-    """Like `payment_in`, for a verified encoded transaction. Also None for a type from a later
-    release.
+    """Decode a verified transaction and return its payment details.
+
+    Returns None if it moves no money or if this release does not know its type.
     """
     known = later_kind(raw) is None
     return payment_in(decode(raw), exponents, moved_minor) if known else None
@@ -170,7 +171,10 @@ def _is(payment: Payment, name: str) -> str:
 
 
 def _wanted(name: str, value: object, asset: str, exponents: Mapping[str, int]) -> str:
-    """Format an expected value like `_is`, or raise `Refused` if it is invalid."""
+    """Format the expected value of a payment field as text, for comparison with the actual value.
+
+    The format matches that of `_is`. Raises `Refused` if the value is invalid.
+    """
     if name in ("payee", "payer"):
         return account_of(value).hex()
     if name == "reference":

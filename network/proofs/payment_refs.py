@@ -1,4 +1,4 @@
-"""The signed 32-byte field that links a payment to the request it pays or the payment it refunds.
+"""The signed 32-byte field that links a payment to a payment request, or a refund to its original.
 
 A request is referenced by its commitment hash. A refund holds the original payment's ledger
 position, which every validator can read, and 12 bytes derived from the refund's own reference.
@@ -19,7 +19,10 @@ _HEIGHT_MAX: Final = 10**13 - 1
 
 
 def named_by(transaction: Transaction) -> bytes:
-    """Return the transaction's request or refund reference, or empty bytes if it has none."""
+    """Return the transaction's reference to the payment request it pays or the payment it refunds.
+
+    Returns empty bytes if it has none.
+    """
     root: bytes = getattr(transaction, "request", transaction.payload_root)
     return b"" if root == ZERO else root
 
@@ -30,8 +33,9 @@ def refund_name(height: int, index: int, name12: bytes) -> bytes:
 
 
 def refunded(named: bytes) -> tuple[int, int] | None:
-    """Return the height and index of the refunded payment, or None if `named` is no refund
-    reference.
+    """Decode a refund reference into the block height and index of the original payment.
+
+    Returns None if the bytes are not a refund reference.
     """
     if len(named) != 32 or not named.startswith(REFUND):
         return None

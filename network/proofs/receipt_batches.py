@@ -39,8 +39,9 @@ PAYMENT_PROOFS: Final = Codec(PaymentProofs, bytes_max=8 * 1024 * 1024)
 
 
 def proofs_of(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) -> PaymentProofs:
-    """Pack receipts (in ledger order) and block proofs into a batch, unverified and without
-    findings.
+    """Pack receipts and block proofs into a compact batch, without verifying them.
+
+    The receipts must be in ledger order. Their AML findings are omitted.
     """
     made = statement_of(bytes(20), (), receipts)
     epochs = max((made.epochs, *(each.epochs for each in blocks)), key=len)
@@ -59,5 +60,8 @@ def receipts_in(proofs: PaymentProofs) -> Iterator[Receipt]:
 
 
 def whole(proofs: PaymentProofs, block: BlockProof) -> BlockProof:
-    """Return a block proof with the validator set changes that its certificate needs restored."""
+    """Return a self-contained block proof by adding the validator set changes that it depends on.
+
+    A batch stores those changes only once for all of its blocks.
+    """
     return replace(block, epochs=proofs.epochs[: block.certificate.epoch])

@@ -99,9 +99,9 @@ class Finding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 
 
 class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A transaction's outcome, which is a leaf of the block's receipts tree.
+    """The result of executing one transaction, such as settled or rejected, with the reason.
 
-    Its leaf hash is SHA-256(0x00 ‖ encoding).
+    It is a leaf of the block's receipts tree. Its leaf hash is SHA-256(0x00 ‖ encoding).
     """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
@@ -126,8 +126,10 @@ class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 
 
 class Outcome2(Outcome, frozen=True):
-    """A version 2 outcome, which replaces inline findings with a commitment and adds moved
-    amounts.
+    """The result of executing one transaction, in format version 2.
+
+    Unlike version 1, it records the amounts moved and holds only a hash commitment to the AML
+    findings.
     """
 
     findings: Annotated[tuple[Finding, ...], Meta(max_length=0)] = ()
@@ -169,7 +171,10 @@ def is_outcome_v2(leaf: bytes) -> bool:
 
 
 class Anchor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A later certified block whose history root proves that the receipt's block is final."""
+    """Proves that a receipt's block is final through a later block that has a quorum certificate.
+
+    The later block's header has a Merkle root over all earlier block hashes (the history root).
+    """
 
     header: Header
     result: Result
@@ -178,7 +183,11 @@ class Anchor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class EpochStep(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Proof of one validator set change: an epoch's certified last block and the next set."""
+    """Proof of one validator set change: the new set, and the block in which the old set approved
+    it.
+
+    That block is the last of the old set's epoch, and comes with its quorum certificate.
+    """
 
     header: Header
     result: Result
@@ -250,7 +259,10 @@ class Receipt2(Receipt, frozen=True):
 
 
 class BundleItem(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The outcome and Merkle paths of one receipt in a `Bundle`."""
+    """One transaction's outcome and Merkle paths, within a group of receipts from the same block.
+
+    The group is a `Bundle`.
+    """
 
     outcome: Outcome
     transaction_path: Path
@@ -270,7 +282,9 @@ class Bundle(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class BundleItem2(BundleItem, frozen=True):
-    """A version 2 `BundleItem`, with optional AML findings."""
+    """One transaction's outcome, Merkle paths and optional AML findings, in receipt format version
+    2.
+    """
 
     outcome: Outcome2
     findings: ShownFindings | None = None
@@ -278,7 +292,7 @@ class BundleItem2(BundleItem, frozen=True):
 
 
 class Bundle2(Bundle, frozen=True):
-    """A `Bundle` of version 2 receipts."""
+    """A client's version 2 receipts from one block, with the block proof included only once."""
 
     items: Annotated[tuple[BundleItem2, ...], Meta(max_length=bounds.BLOCK_TRANSACTIONS_MAX)]
     version: Literal[2] = 2
@@ -292,7 +306,11 @@ BUNDLE = _BothVersions(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MA
 
 
 def item_of(leaf: bytes, transaction_path: Path, outcome_path: Path, findings: bytes) -> BundleItem:
-    """Build a bundle item from a stored outcome leaf and its encoded findings (empty for none)."""
+    """Build the transaction-specific part of a receipt from its stored outcome and Merkle paths.
+
+    `leaf` is the encoded outcome. `findings` holds the encoded AML findings, or is empty if there
+    are none.
+    """
     outcome = OUTCOME.decode_own(leaf)
     if isinstance(outcome, Outcome2):
         shown = SHOWN_FINDINGS.decode_own(findings) if findings else None
@@ -301,7 +319,9 @@ def item_of(leaf: bytes, transaction_path: Path, outcome_path: Path, findings: b
 
 
 def receipt_of(transaction: bytes, block: BlockProof, item: BundleItem) -> Receipt:
-    """Assemble an unverified receipt from a transaction, a block proof and a bundle item."""
+    """Assemble an unverified receipt from a transaction, its outcome and paths, and its block's
+    proof.
+    """
     paths = item.transaction_path, item.outcome_path
     if isinstance(item, BundleItem2):
         return Receipt2(2, transaction, item.outcome, *paths, block, item.findings)

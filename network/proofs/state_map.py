@@ -62,7 +62,8 @@ _Get: TypeAlias = Callable[[int], bytes | None]
 
 
 class Layer:
-    """The state map after one block, stored as changes on top of `parent`.
+    """A version of the state's Merkle tree after one block, stored as changes to the previous
+    version.
 
     A layer without a parent is the committed map or has been superseded. Layers need no cleanup.
     """
@@ -101,7 +102,8 @@ class Layer:
         return Layer(self, _fold(hashes, grown, nodes, get) or self.root, size, nodes)
 
     def commit(self) -> None:
-        """Make this layer the committed map by taking over the nodes of its committed parent.
+        """Make this version of the Merkle tree the committed one, by merging it with its committed
+        parent.
 
         The parent's nodes and this layer's parent link are cleared, so that old layers can be
         freed.
@@ -121,8 +123,10 @@ class Layer:
         self.nodes, below.nodes, self.parent = committed, None, None
 
     def path(self, key_hash: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
-        """Return a key's bucket and, from the root down, each inner node's count and 15 sibling
-        hashes.
+        """Return the data for a key's Merkle proof: its leaf bucket and the inner nodes above that
+        bucket.
+
+        The inner nodes are listed from the root down, each as its key count and 15 sibling hashes.
         """
         get = self._reader()
         steps: list[tuple[int, bytes]] = []
@@ -138,8 +142,10 @@ class Layer:
         return value[_ENTRIES:], steps
 
     def _reader(self) -> _Get:
-        """Return a function that reads a node through all layers, giving None or b"" if it is
-        missing.
+        """Return a function that looks up a Merkle tree node in this version, then in its
+        ancestors.
+
+        The function returns None or b"" for a missing node.
         """
         chain: list[Nodes] = []
         at: Layer | None = self
@@ -165,7 +171,11 @@ class Layer:
 
 
 def blinded_leaves(records: list[tuple[bytes, bytes, bytes, int]]) -> dict[bytes, bytes]:
-    """Map key hashes to blinded leaf hashes, for (key, value, seed, last write height) records."""
+    """Compute the salted Merkle leaf hash of each state record, and return them by key hash.
+
+    Each record is (key, value, seed, height of last write). The salt (blinding value) is derived
+    from the last two.
+    """
     return {
         sha256(key).digest(): leaf_hash(key, value, blind_of(seed, height))
         for key, value, seed, height in records
@@ -207,11 +217,10 @@ class StateMap:
         self._tip = _load_incrementally(parts) if COMPILED else _load_bottom_up(parts)
 
     def layer(self, parent: Layer | None, writes: Mapping[bytes, bytes | None]) -> Layer:
-        """Return a new layer with `writes` applied on top of `parent`, or on the committed map if
-        None.
+        """Return a new uncommitted version of the Merkle tree, with the given writes applied.
 
-        `writes` maps key hashes to leaf hashes, where None deletes the key. Existing layers are
-        unchanged.
+        It builds on `parent`, or on the committed map if `parent` is None. `writes` maps key hashes
+        to leaf hashes, where None deletes the key. Existing layers are unchanged.
         """
         below = self._tip if parent is None else parent
         try:
@@ -220,7 +229,9 @@ class StateMap:
             broken(str(error))
 
     def commit(self, layer: Layer) -> None:
-        """Commit `layer`, whose parent must be the committed map."""
+        """Commit a pending version of the Merkle tree. It must build directly on the committed
+        version.
+        """
         invariant(layer.parent is self._tip, "the layer does not sit directly on the committed map")
         layer.commit()
         self._tip = layer
@@ -248,7 +259,7 @@ class StateMap:
 
 
 def _load_incrementally(parts: list[bytearray]) -> Layer:
-    """Build a committed map from packed entries part by part, freeing each part's memory after
+    """Build the state's Merkle tree one batch of entries at a time, freeing each batch after
     use.
     """
     tip = Layer()
@@ -264,8 +275,9 @@ def _load_incrementally(parts: list[bytearray]) -> Layer:
 
 
 def _load_bottom_up(parts: list[bytearray]) -> Layer:
-    """Build a committed map bottom-up, because the Python `Layer` would copy a bucket for each
-    key.
+    """Build the state's Merkle tree from the leaves upwards.
+
+    This is for the pure Python implementation, in which inserting each key would copy its bucket.
     """
     nodes: Nodes = {}
     hashes: dict[int, bytes] = {}
@@ -283,7 +295,11 @@ def _load_bottom_up(parts: list[bytearray]) -> Layer:
 
 
 def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
-    """Return the depth and bucket for the key `path`, searching from the estimated `depth`."""
+    """Find the leaf bucket of the Merkle tree in which a key belongs, and return its depth and
+    content.
+
+    `path` is the key hash as a tree path. The search starts at the estimated `depth`.
+    """
     value = get(path >> (256 - 4 * depth))
     while value and len(value) == _INNER_BYTES:
         depth += 1
@@ -299,9 +315,10 @@ def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
 def _buckets(
     writes: Mapping[bytes, bytes | None], size: int, get: _Get
 ) -> tuple[Nodes, dict[int, int]]:
-    """Apply writes to the buckets, and return the changed buckets and their key count changes.
+    """Apply writes to the Merkle tree's leaf buckets, without modifying the existing tree.
 
-    The buckets are sorted but may be oversized.
+    Returns the changed buckets and the change in each one's key count. The buckets are sorted but
+    may be oversized.
     """
     buckets: Nodes = {}
     grown: dict[int, int] = {}
@@ -338,7 +355,10 @@ def _check_lengths(writes: Mapping[bytes, bytes | None]) -> None:
 
 
 def _usual_depth(size: int) -> int:
-    """Estimate the depth of most buckets. A wrong estimate costs only an extra lookup."""
+    """Estimate the depth of most leaf buckets in a Merkle tree with `size` keys.
+
+    A wrong estimate costs only an extra lookup.
+    """
     depth = 0
     while size > BUCKET_KEYS_MAX:
         depth, size = depth + 1, size // 16

@@ -38,7 +38,10 @@ def leaf_hash(key: bytes, value: bytes, blind: bytes = NO_BLIND) -> bytes:
 
 
 def blind_of(seed: bytes, height: int) -> bytes:
-    """Derive an account's blinding value from its 16-byte seed and the height of its last write."""
+    """Derive the salt that prevents guessing an account's contents from its Merkle leaf hash.
+
+    This blinding value depends on the account's 16-byte seed and the height of its last write.
+    """
     return sha256(_BLIND_PREFIX + seed + height.to_bytes(8, "big")).digest()
 
 
@@ -74,9 +77,10 @@ class Step(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 class StateProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A Merkle proof for one state key: its bucket and the inner nodes above it.
+    """A Merkle proof that a key is present in, or absent from, the ledger state.
 
-    It reveals the key hashes and leaf hashes of up to 31 neighbours, but not their values.
+    It consists of the key's leaf bucket and the inner nodes above it. It reveals the key hashes and
+    leaf hashes of up to 31 neighbours, but not their values.
     """
 
     bucket: Annotated[bytes, Meta(max_length=64 * BUCKET_KEYS_MAX)]

@@ -112,5 +112,8 @@ def verify_record(record: ProvenRecord, genesis: Genesis) -> Verdict:
 
 
 def check_record(verifier: Verifier, record: ProvenRecord) -> Verdict:
-    """Like `verify_record`, but with an existing `Verifier` that may have the block cached."""
+    """Verify a state record's proof with an existing `Verifier`, which may have the block cached.
+
+    Otherwise the same as `verify_record`.
+    """
     return verifier.record(record.key, record.value, record.blind, record.state, record.block)

@@ -49,7 +49,10 @@ Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 
 
 class StatementRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An account's record after one block: a `ProvenRecord` without the statement's shared data."""
+    """The state of an account after one block, with its proof, as included in an account statement.
+
+    It is a `ProvenRecord` without the data that the statement stores once for all records.
+    """
 
     value: bytes | None
     """The encoded account, or None if it did not exist yet."""

@@ -150,7 +150,9 @@ class _StatementChecks:
         return f"{len(self.headers)} account records are included in certified states"
 
     def check_period(self) -> str:
-        """Check that consecutive records are in order and at most 24 hours apart."""
+        """Check that the statement's account snapshots are in block order and at most 24 hours
+        apart.
+        """
         for earlier, later in pairwise(self.headers):
             expect(earlier.height < later.height, "the records are not in block order")
             apart_ms = later.time_ms - earlier.time_ms
@@ -200,7 +202,10 @@ class _StatementChecks:
         return f"{len(self._moved)} payments are authentic, and settled or were held"
 
     def check_balances(self) -> str:
-        """Check that opening balance + credits - debits = closing balance in each interval."""
+        """Check that the listed payments explain the change in balance between account snapshots.
+
+        In each interval, opening balance + credits - debits must equal the closing balance.
+        """
         for earlier, later, moved in self._parts():
             held, height = (
                 Counter(dict(self._contents[earlier].balances)),
@@ -215,7 +220,11 @@ class _StatementChecks:
         return "the payments account for every change in balance between the records"
 
     def check_hours(self) -> str:
-        """Check that the listed payments add up to the hourly outgoing totals in each interval."""
+        """Check that the listed payments add up to the account's hourly outgoing totals on the
+        ledger.
+
+        Each interval between two account snapshots is checked separately.
+        """
         for earlier, later, moved in self._parts():
             begin = self.headers[earlier].time_ms // HOUR_MS
             sent = Counter(_sent(self._contents[earlier], begin))
@@ -234,8 +243,10 @@ class _StatementChecks:
         return "the hourly outgoing totals match the records"
 
     def check_waits(self) -> str:
-        """Check that the numbers of held and resolved payments match the records in each
-        interval.
+        """Check that the statement omits no payment that was held for review or whose hold ended.
+
+        In each interval between two account snapshots, the listed payments must match the account's
+        counters of held and resolved payments.
         """
         for earlier, later, moved in self._parts():
             first, last = self._contents[earlier], self._contents[later]
@@ -260,13 +271,17 @@ class _StatementChecks:
         )
 
     def _whole(self, block: BlockProof) -> BlockProof:
-        """Return a block proof with the validator set changes that its certificate needs
-        restored.
+        """Return a self-contained block proof by adding the validator set changes that it depends
+        on.
+
+        A statement stores those changes only once for all of its blocks.
         """
         return replace(block, epochs=self._statement.epochs[: block.certificate.epoch])
 
     def _parts(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
-        """Yield the indexes of each pair of consecutive records, with the payments between them."""
+        """Yield each interval of the statement: the indexes of two account snapshots and the
+        payments between them.
+        """
         for later in range(1, len(self.headers)):
             begin, end = (
                 bisect_right(self._moved, self.headers[at].height, key=lambda each: each.height)
@@ -281,7 +296,7 @@ def _held(verdict: Verdict, where: str) -> None:
 
 
 def _sent(contents: AccountContents, begin: int) -> Sums:
-    """Return a record's outgoing totals for each hour from `begin` onwards."""
+    """Return the totals that an account sent, by asset and hour, from a given hour onwards."""
     return {
         (asset, hour): minor
         for asset, sent in contents.sent

@@ -208,7 +208,9 @@ class Verifier:
         return verdict if payment is None else replace(verdict, payment=payment)
 
     def expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
-        """Extend a verdict with checks that the payment settled and matches `expected`."""
+        """Extend a receipt's verification result with checks that the payment settled and is the
+        expected one.
+        """
         if not verdict.ok or not expected.names:
             return verdict
 
@@ -245,10 +247,11 @@ class Verifier:
         signed: Callable[[MemberSet], str],
         name: str = "certificate",
     ) -> Verdict:
-        """Verify a statement about `height` that the validator set reached through `epochs` signed.
+        """Verify that the validators of a given epoch signed a statement, such as a checkpoint.
 
-        `signed` checks the signatures, and returns a message or raises `Refused`. Its result is
-        reported as the check `name`.
+        `epochs` lists the validator set changes from genesis to that epoch, and `height` is the
+        block that the statement is about. `signed` checks the signatures, and returns a message or
+        raises `Refused`. Its result is reported as the check `name`.
         """
         steps: list[Step] = [
             ("members", lambda: self._walk(epochs)),
@@ -378,7 +381,7 @@ class Verifier:
         return self._signed(block.certificate, header)
 
     def _signed(self, certificate: Certificate, header: Header) -> str:
-        """Check that a quorum of `_members` signed COMMIT for this header's epoch, height and
+        """Check that a quorum of validators signed COMMIT votes for this header's epoch, height and
         parent.
         """
         expect(certificate.commits, "the certificate does not commit, it only prepares")
@@ -417,10 +420,10 @@ class Verifier:
         )
 
     def _later(self, receipt: Receipt) -> tuple[Check, ...]:
-        """Check a receipt whose transaction type is from a later release.
+        """Check a receipt whose transaction type is unknown to this software release.
 
-        Its fields and signatures cannot be checked here, and are left to the validators that signed
-        the block.
+        The transaction's fields and signatures cannot be checked here, and are left to the
+        validators that signed the block.
         """
         raw, outcome = receipt.transaction, receipt.outcome
 
@@ -496,8 +499,10 @@ def _signatures(transaction: Transaction, digest: bytes) -> str:
 
 
 def _ordered(leaf: bytes, receipt: Receipt, waited: bool) -> str:
-    """Check that the block includes the transaction or, for a resolved held payment, has no path to
-    it.
+    """Check the Merkle proof that the receipt's block includes the transaction.
+
+    A payment that was held for review was included in an earlier block, so its receipt must have no
+    such proof.
     """
     if waited:
         expect(not receipt.transaction_path, "the payment waited, so this block did not order it")

@@ -146,8 +146,9 @@ class Link:
                 turn_ends_ms = self._clock() + READING_TURN_MS
 
     def _hear(self, message: bytes) -> int:
-        """Deliver a message's frames to the sink, and return the milliseconds to wait before the
-        next.
+        """Deliver the frames of one WebSocket message from the peer to the node.
+
+        Returns the milliseconds to pause reading, which enforces the peer's rate limit.
         """
         try:
             frames = unpack_many(message)
@@ -168,9 +169,11 @@ class Link:
         return wait_ms
 
     def _fault(self, frame: bytes) -> str | None:
-        """Return the reason why a frame must not be delivered to the core, or None.
+        """Check a received frame's channel and size, and return an error message, or None if it is
+        valid.
 
-        If the frame is a refusal from the peer, the connection is closed with the peer's message.
+        Only valid frames are delivered to the node's core. If the frame is a refusal from the peer,
+        the connection is closed with the peer's message.
         """
         number = frame[0]
         if number >= len(_CHANNEL_OF):
@@ -198,7 +201,9 @@ class Link:
         return 0
 
     def blame(self, what: str) -> None:
-        """Count a frame that the core rejected as an invalid message from this peer."""
+        """Count an invalid message against this peer, after the node's protocol logic rejected its
+        frame.
+        """
         self._garbage(what)
 
 

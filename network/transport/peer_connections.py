@@ -105,8 +105,9 @@ class LinkCounters:
 
 
 class Links:
-    """Implements `tallystick.node.runtime.event_loop.Network` over aiohttp WebSockets and mutual TLS
-    1.3.
+    """Manages a node's connections to its peers, over aiohttp WebSockets and mutual TLS 1.3.
+
+    Implements `tallystick.node.runtime.event_loop.Network`.
     """
 
     def __init__(
@@ -171,8 +172,9 @@ class Links:
         self._admits = rule
 
     async def start(self) -> None:
-        """Start listening and dialling. Returns immediately; connections are reported with
-        `PeerUp`.
+        """Start accepting and opening peer connections, without waiting for any to be established.
+
+        Each new connection is reported with a `PeerUp` event.
         """
         if self._listen is not None and self._listening is not None:
             self.port = await self._begin_to_listen(self._listen, self._listening)
@@ -237,8 +239,10 @@ class Links:
             self._dialers[node] = in_background(self._dial_for_ever(node), f"dial-{node}")
 
     async def _enforce_admission(self) -> None:
-        """Periodically disconnect peers that are no longer allowed, and check if this node was
-        removed.
+        """Periodically disconnect peers that are no longer allowed to connect.
+
+        Until this node has had a connection, also probe peers to learn whether it was removed from
+        the validator set.
         """
         for second in count(1):
             await asyncio.sleep(ADMISSION_SECONDS)
@@ -279,7 +283,7 @@ class Links:
                 link.send(frame, promise)
 
     def blame(self, peer: NodeId) -> None:
-        """Count a protocol violation against a peer whose frame the core rejected."""
+        """Count a protocol violation against a peer that sent an invalid frame."""
         link = self._links.get(peer)
         if link is not None:
             link.blame("the replica rejected the frame as invalid")
@@ -342,8 +346,9 @@ class Links:
         return await self._run(socket, peer.node)
 
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
-        """Open a WebSocket to a peer, and record it if the peer reports that this node was
-        removed.
+        """Open a WebSocket to a peer.
+
+        If the peer refuses because this node was removed from the validator set, record that.
         """
         try:
             return await connect(session, peer.host, peer.port)
@@ -353,9 +358,10 @@ class Links:
             raise
 
     async def _probe(self, peer: Peer) -> None:
-        """Probe a peer that should have dialled this node but has not.
+        """Contact a peer that has not connected, to learn whether this node is still a validator.
 
-        The peer always refuses, and its HTTP status shows whether this node is still a validator.
+        That peer is the one that should dial, so it always refuses. Its HTTP status gives the
+        answer.
         """
         if self._session is None:
             return
@@ -446,7 +452,9 @@ class Links:
             _log.warning(event, peer=node, why=why)
 
     def _replace(self, node: NodeId, link: Link) -> None:
-        """Register a peer's new connection and close any older one, which must be half-open."""
+        """Register a peer's new connection, and close any older connection to that peer as
+        stale.
+        """
         older = self._links.pop(node, None)
         if older is not None:
             older.end("replaced by a newer connection from the peer")
@@ -461,8 +469,10 @@ class Links:
 
     @staticmethod
     def _is_awaited(node: NodeId) -> bool:
-        """Return whether the core receives this peer's up and down events. It does not for
-        observers.
+        """Return whether a peer is a validator, whose connects and disconnects are reported to the
+        node.
+
+        The node's core receives no such events for observers.
         """
         return role_of(node) is Role.MEMBER
 

@@ -73,11 +73,11 @@ def check_signature(signature96: bytes) -> bool:
 def core_aggregate_verify(
     keys: Sequence[bytes], messages: Sequence[bytes], signature96: bytes, dst: bytes
 ) -> bool:
-    """Verify an aggregate signature in which key i signed message i (CoreAggregateVerify, section
-    2.9).
+    """Verify an aggregate BLS signature in which each key signed its own message.
 
-    Returns False for malformed input. As in the draft, the caller must ensure that the messages are
-    distinct or that every key has a proof of possession.
+    This is CoreAggregateVerify (section 2.9 of the BLS draft). Returns False for malformed input.
+    As in the draft, the caller must ensure that the messages are distinct or that every key has a
+    proof of possession.
     """
     point = _signature(signature96)
     if point is None or not keys or len(keys) != len(messages):

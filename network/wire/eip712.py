@@ -364,7 +364,10 @@ class Digester:
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
     def badge(self, account: bytes, bank: int, name: str, until_ms: int) -> TxDigest:
-        """Return the 32-byte digest that a bank signs to issue a payee credential."""
+        """Return the 32-byte digest that a bank signs to certify the name of an account's owner.
+
+        The signed statement is a payee credential.
+        """
         hashed = _hash_badge((account, bank, name, until_ms))
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
@@ -377,7 +380,9 @@ class Digester:
         sealing_key: bytes,
         signing_key: bytes,
     ) -> TxDigest:
-        """Return the 32-byte digest that a bank signs to publish its gateway's URL and keys."""
+        """Return the 32-byte digest that a bank signs to publish its ISO 20022 gateway's URL and
+        keys.
+        """
         values = bank, made_ms, url, tls_key_hash, sealing_key, signing_key
         return TxDigest(keccak_256(self._prefix + _hash_hub_card(values)).digest())
 

@@ -41,7 +41,10 @@ def transfer_digests(
 def payment_digests(
     raws: list[bytes], type_hash: bytes, prefix: bytes, hash_of: Callable[[str], bytes]
 ) -> list[bytes | None]:
-    """Like `transfer_digests`, but for `Payment` transactions and their type hash."""
+    """Return the EIP-712 digest of each encoded `Payment` transaction, or None for any other input.
+
+    Works like `transfer_digests`, but takes the type hash of `Payment`.
+    """
     return transfer_digests(raws, type_hash, prefix, hash_of)
 
 

@@ -1,4 +1,4 @@
-"""Signed and hashed formats of the validator set: validators, checkpoint keys and spare ids.
+"""Wire formats of the validator set: validators, their keys and pre-approved replacement ids.
 
 `Result.next_epoch` is the digest of these bytes. The genesis document defines the set for epoch 0,
 and the last block of each epoch commits to the next set. Quorum sizes are in
@@ -54,7 +54,9 @@ class CheckpointKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
 
 class SpareEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A pre-approved id with which a participant can replace its validator once, without a vote."""
+    """A validator id reserved for a bank, so that it can replace its validator once without
+    approval.
+    """
 
     id: MemberId
     participant: Participant
@@ -77,7 +79,10 @@ EPOCH_MEMBERS = Codec(EpochMembers, bytes_max=64 * 1024)
 
 
 def members_digest(members: EpochMembers) -> bytes:
-    """Return the 32-byte digest of a validator set, as stored in `Result.next_epoch`."""
+    """Return the 32-byte digest with which an epoch's last block commits to the next validator set.
+
+    The block stores it in `Result.next_epoch`.
+    """
     return _MEMBERS.hash(EPOCH_MEMBERS.encode(members))
 
 

@@ -343,7 +343,7 @@ class RejectReason(Enum):
 
     @property
     def number(self) -> int:
-        """The stable number that outcomes store."""
+        """The stable number that identifies this reason in a transaction's recorded outcome."""
         return self.value.number
 
     @property
@@ -382,7 +382,7 @@ def reason_of(number: int) -> RejectReason | None:
 
 @cache
 def _later(number: int) -> RejectReason:
-    """Create a placeholder member for a reason number from a later release.
+    """Create a placeholder `RejectReason` for a reason number that this release does not know.
 
     `enum.Flag` creates unnamed members in the same way. The cache holds at most 65,336 entries.
     """

@@ -8,7 +8,10 @@ PATH: Final = "/v1/scores"
 
 
 class Question(Struct, frozen=True):
-    """What a node sends, in msgpack. The answer is a list of signed transactions `Attest`."""
+    """A node's request to the fraud service to score a list of payments, encoded as MessagePack.
+
+    The response is a list of signed `Attest` transactions.
+    """
 
     now_ms: Annotated[int, Meta(ge=0, lt=2**53)]
     """The node's clock: a ledger without payments has no newer time than its last block."""

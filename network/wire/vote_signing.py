@@ -93,20 +93,26 @@ def view_change_message(
 def new_view_message(
     chain: int, lane: int, epoch: Epoch, view: View, changes_digest: bytes
 ) -> bytes:
-    """Return the bytes that the new leader signs to start `view`, given the view changes'
-    digest.
+    """Return the bytes that a new leader signs in its PBFT NEW-VIEW message.
+
+    `changes_digest` is the digest of the view-change messages that justify the new view.
     """
     _check_hash_lengths(changes_digest)
     return _NEW_VIEW.pack(b"tallystick/new-view\0", chain, lane, epoch, view, changes_digest)
 
 
 def batch_digest(body_ids: Iterable[BodyId]) -> bytes:
-    """Return the 32-byte digest of a forwarded transaction batch, as used in `held_message`."""
+    """Return the 32-byte digest of a batch of transactions that one node forwards to another.
+
+    The receiver signs it to confirm that it stored the batch (`held_message`).
+    """
     return _BATCH.hash(b"".join(body_ids))
 
 
 def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
-    """Return the bytes that a node signs to confirm that it stored a forwarded batch durably."""
+    """Return the bytes that a node signs to confirm that it durably stored forwarded
+    transactions.
+    """
     _check_hash_lengths(batch_digest)
     return _HELD.pack(b"tallystick/held\0", chain, lane, batch_digest)
 

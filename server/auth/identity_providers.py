@@ -38,7 +38,9 @@ _PEOPLE: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
 
 @dataclass(frozen=True, slots=True)
 class LoginSettings:
-    """OpenID Connect client settings for logging in to the books service's web UI."""
+    """OpenID Connect client settings for logging in to the web UI of the indexer (the books
+    service).
+    """
 
     client: str
     """The books service's client id at the identity provider."""

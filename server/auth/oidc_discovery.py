@@ -49,8 +49,9 @@ class ProviderKeyCache:
         changed: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Load any cached keys from the file `kept`. `changed` is called whenever the keys
-        change.
+        """Create the key cache, and load any keys that an earlier process saved to disk.
+
+        `kept` is the cache file. `changed` is called whenever the keys change.
         """
         self.entry = entry
         self.issuer = entry.client()
@@ -85,8 +86,9 @@ class ProviderKeyCache:
 
     @property
     def offer(self) -> ProviderEndpoints | None:
-        """The provider's endpoints, or None until its keys have been fetched and while it is
-        unreachable.
+        """The identity provider's endpoint URLs, from its discovery document.
+
+        None before the provider's keys are first fetched, and while the provider is unreachable.
         """
         return self._offer if self.silent_since_s is None else None
 
@@ -216,7 +218,10 @@ class IdentityProviders:
     def __init__(
         self, kept: Path, changed: Callable[[], None], registry: CollectorRegistry
     ) -> None:
-        """Create an empty set of providers whose keys are cached in the folder `kept`."""
+        """Start with no identity providers, and register their metrics.
+
+        `kept` is the folder in which the providers' keys are cached.
+        """
         self.by_address: dict[str, ProviderKeyCache] = {}
         self._kept, self._changed = kept, changed
         self._silent = Gauge(

@@ -112,7 +112,9 @@ class ProviderPermissions:
 
 
 class KnownIssuer(Protocol):
-    """The current keys and settings of a discovered identity provider."""
+    """The current signing keys and settings of an identity provider that uses OpenID Connect
+    discovery.
+    """
 
     @property
     def name(self) -> str: ...
@@ -213,8 +215,11 @@ class TokenVerifier:
         cache_max: int = bounds.TOKEN_CACHE_MAX,
         issuers: Mapping[str, KnownIssuer] = MappingProxyType({}),
     ) -> None:
-        """Create a verifier. `keys` come from the JWKS file, and `issuers` maps each discovered
-        provider's URL (its `iss` claim) to its state.
+        """Create a verifier that trusts the keys of a JWKS file and of the configured identity
+        providers.
+
+        `keys` come from the JWKS file. `issuers` maps each provider's URL (its `iss` claim) to its
+        current keys and settings.
         """
         self._keys = keys
         self._issuers = issuers
@@ -228,9 +233,10 @@ class TokenVerifier:
         return len(self._good)
 
     def knows(self, kid: str, issuer: str = "", powers: str = "") -> bool:
-        """Return whether the key `kid` is still trusted. An empty `kid` refers to the only key.
+        """Return whether the token signing key with this key id is still trusted.
 
-        If `issuer` is a provider's URL, that provider's permissions must also still equal `powers`.
+        An empty `kid` is accepted if there is exactly one key. If `issuer` is a provider's URL,
+        that provider's permissions must also still equal `powers`.
         """
         known = self._issuers.get(issuer)
         if issuer and (known is None or known.powers.text != powers):
@@ -269,7 +275,7 @@ class TokenVerifier:
         return known
 
     def claimed_identity(self, token: str) -> tuple[str, str] | None:
-        """Return the `(issuer, name)` that the principal of `token` would have, without verifying it.
+        """Return the issuer and principal name that a token claims, without verifying the token.
 
         Use this only for a token from the server's own configuration, which may have expired.
         Returns None if the text is not a JWT with a subject.
@@ -385,8 +391,10 @@ def _principal_of(
 
 
 def _scopes_in(claims: Mapping[str, object], names: tuple[str, ...]) -> frozenset[Scope]:
-    """Return the scopes from the first of the claims `names` that is present. The claim is a
-    space-separated string; claims other than `scope` may also be lists.
+    """Return the scopes that a token's claims grant.
+
+    They come from the first claim in `names` that is present. The claim is a space-separated
+    string; claims other than `scope` may also be lists.
     """
     name = next((each for each in names if each in claims), None)
     if name is None:
@@ -415,10 +423,10 @@ def _certificate_hash(confirmation: object) -> bytes:
 
 
 def accounts_of(named: object, scopes: frozenset[Scope]) -> frozenset[AccountId]:
-    """Parse the account list of a principal with `READ_ACCOUNTS`, or return an empty set if it
-    lacks that scope.
+    """Parse the list of accounts that a client may read under the `read:accounts` scope.
 
-    Raises `ValueError` with a message that the caller prefixes with a subject, such as "The token".
+    Returns an empty set if the client lacks that scope. Raises `ValueError` with a message that the
+    caller prefixes with a subject, such as "The token".
     """
     if Scope.READ_ACCOUNTS not in scopes:
         return frozenset()

@@ -116,9 +116,11 @@ class AccessControl:
         metrics_open_on_loopback: bool = False,
         issuers: Mapping[str, ProviderKeyCache] = MappingProxyType({}),
     ) -> None:
-        """Create the gate. `certified` maps certificate key hashes to principals, and later changes
-        to it take effect immediately. `issuers` maps provider URLs to the key caches to refresh for
-        an unknown key id.
+        """Set up authentication by bearer token and by client certificate.
+
+        `certified` maps certificate key hashes to principals, and later changes to it take effect
+        immediately. `issuers` maps provider URLs to the key caches to refresh for an unknown key
+        id.
         """
         self._issuers = issuers
         self._tokens = tokens
@@ -130,20 +132,28 @@ class AccessControl:
         self._grant: Callable[[Principal], Principal] = lambda principal: principal
 
     def granting(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
-        """Return a gate that applies `grant` to each authenticated principal before it checks scopes."""
+        """Return a copy of this access control that can adjust a client's permissions.
+
+        The copy applies `grant` to each authenticated principal before it checks scopes.
+        """
         gate = copy(self)
         gate._grant = grant
         return gate
 
     def is_subject_of(self, principal: Principal, token: str) -> bool:
-        """Return whether the principal has the same identity provider and subject as `token`, which
-        must come from the server's own configuration."""
+        """Return whether an authenticated client has the same identity provider and subject as a
+        token.
+
+        The token is not verified, so it must come from the server's own configuration.
+        """
         claimed = None if self._tokens is None else self._tokens.claimed_identity(token)
         return claimed == (principal.issuer, principal.name)
 
     async def admitted(self, request: web.Request, route: Route) -> Principal | None:
-        """Authorize a request like `admit`, but refresh the identity provider's keys if the token
-        has an unknown key id.
+        """Authorize a request. If its token has an unknown key id, refresh the signing keys and
+        retry once.
+
+        Otherwise the same as `admit`.
         """
         try:
             return self.admit(request, route)

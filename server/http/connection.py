@@ -28,7 +28,11 @@ from tallystick.server.http.error_responses import (
 
 
 class Connection(web.RequestHandler):
-    """An aiohttp connection handler that records the state that `connection_to_evict` needs."""
+    """An aiohttp connection handler that tracks who is connected and whether the connection is
+    idle.
+
+    `connection_to_evict` uses this to choose a connection to close at the connection limit.
+    """
 
     def __init__(
         self,
@@ -37,8 +41,10 @@ class Connection(web.RequestHandler):
         voice: ErrorStyle = NODE,
         **settings: Any,
     ) -> None:
-        """Create the handler. `answered` is called with the status of each response that did not
-        come from a route, and `voice` provides the messages for those responses.
+        """Create the handler for one client connection.
+
+        Some errors, such as a malformed request, are answered before routing. `answered` is called
+        with the status of each such response, and `voice` provides their messages.
         """
         super().__init__(server, loop=asyncio.get_running_loop(), **settings)
         self._answered = answered

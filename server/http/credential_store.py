@@ -41,8 +41,10 @@ log = structlog.get_logger("tallystick.api")
 
 
 class CredentialStore:
-    """The client credentials that a server accepts. `tokens` and `certified` are kept up to date
-    for the `AccessControl`.
+    """The token signing keys and client certificates that a server trusts, reloaded when they
+    change.
+
+    `AccessControl` reads them through `tokens` and `certified`.
     """
 
     def __init__(
@@ -194,7 +196,9 @@ def _issuers(path: Path) -> tuple[tuple[IdentityProviderConfig, ...], set[str]]:
 
 
 def _authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:
-    """Return the PEM contents of the CAs whose client certificates may accompany a token."""
+    """Return the CA certificates (PEM) trusted for clients that present both a certificate and a
+    token.
+    """
     found = set()
     for path in {each.certificates for each in entries if each.certificates is not None}:
         pem = path.read_text()

@@ -179,7 +179,9 @@ def unavailable_problem(voice: ErrorStyle = NODE) -> web.Response:
 
 
 def unread_problem(voice: ErrorStyle = NODE) -> web.Response:
-    """Return the 503 response that is sent when too much response data is waiting to be read."""
+    """Return the 503 response used when too much earlier response data is still unread by
+    clients.
+    """
     return _unknown("UNAVAILABLE", 503, "Too many responses are waiting to be read.", voice)
 
 

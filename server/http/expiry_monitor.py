@@ -36,8 +36,10 @@ def expiring_clients(principals: Path | None) -> Iterator[Expiry]:
 def watch_expiring(
     app: web.Application, registry: CollectorRegistry, find: Callable[[], Iterable[Expiry]]
 ) -> None:
-    """Report credential expiry as a metric and in the log while `app` is running. `find` reads the
-    files and runs in a thread.
+    """Report when certificates and tokens expire, as a metric and in the log, while the server
+    runs.
+
+    `find` reads the credential files and runs in a thread.
     """
     expiring = ExpiryMonitor(find)
     registry.register(expiring)

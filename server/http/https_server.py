@@ -81,7 +81,9 @@ class ApiServer:
         return Connection(server, self._count, self._voice, **self._settings)
 
     def _count(self, status: int) -> None:
-        """Count a response that did not come from a route."""
+        """Count a response in the request metrics when it was sent before routing, such as a parse
+        error.
+        """
         self._runner.app[FRONT].meters.requests.labels("none", str(status)).inc()
 
     def _has_room(self, server: web.Server) -> bool:

@@ -190,9 +190,12 @@ async def _answer_every_error(request: web.Request, handler: Handler) -> web.Str
 
 
 def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.StreamResponse:
-    """Convert a temporary refusal to a final server-sent event if the client accepts event streams.
+    """Send a temporary error as a server-sent event, so that an EventSource client reconnects
+    later.
 
-    An EventSource does not reconnect after any status other than 200 (WHATWG HTML, section 9.2.3).
+    The event ends the stream. An EventSource does not reconnect after any status other than 200
+    (WHATWG HTML, section 9.2.3). A client that does not accept event streams gets the error
+    unchanged.
     """
     body = refusal.body if isinstance(refusal, web.Response) else None
     if not isinstance(body, bytes) or not accepts_event_stream(request.headers):

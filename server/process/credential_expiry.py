@@ -62,7 +62,9 @@ class Expiry:
         return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
 
     def told(self, now_s: float) -> int:
-        """Return how many of the warning thresholds in `WARNING_DAYS` have been reached."""
+        """Return how many of the expiry warnings (90, 30 and 7 days ahead) are due for this
+        credential.
+        """
         return sum(1 for days in WARNING_DAYS if self.at_s - now_s <= days * DAY_S)
 
 
@@ -142,7 +144,11 @@ class ExpiryMonitor(Collector):
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     def describe(self) -> Iterator[GaugeMetricFamily]:
-        """Return nothing, because no file has been read when this is registered."""
+        """Return no metric descriptions, so that Prometheus registration does not trigger a
+        collection.
+
+        No credential file has been read at that point.
+        """
         return iter(())
 
     def collect(self) -> Iterator[GaugeMetricFamily]:

@@ -30,8 +30,10 @@ _PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----|eyJ[\w-]{8,}\.[\w-]{8,}\.
 
 
 def is_secret_name(name: str) -> bool:
-    """Return whether a field with this name should be redacted. `plain` still shows an integer
-    `token`, which is a request id and not a secret.
+    """Return whether a log field's name suggests a secret, whose value should be redacted.
+
+    The function `plain` makes one exception: an integer field named `token` is a request id, and is
+    shown.
     """
     return _SECRET.search(name) is not None
 

@@ -16,8 +16,10 @@ LOG = LogOutput()
 
 
 def configure_logging(node: str, level: str = "info", stream: TextIO | None = None) -> None:
-    """Configure application and library logs as redacted JSON. They are written directly to
-    `stream` if given, and otherwise to standard error through the non-blocking `LOG`.
+    """Configure application and library logs as JSON, with secrets redacted.
+
+    They are written directly to `stream` if given, and otherwise to standard error through the
+    non-blocking `LOG`.
     """
     threshold = logging.getLevelNamesMapping()[level.upper()]
 

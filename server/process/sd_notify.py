@@ -12,8 +12,9 @@ _log = structlog.get_logger("service-manager")
 
 
 def notify_service_manager(*states: str) -> None:
-    """Send states such as `READY=1` or `STOPPING=1` to the service manager. Never blocks or raises;
-    if a notification is lost, the manager's own configuration applies.
+    """Send states such as `READY=1` or `STOPPING=1` to systemd. Never blocks or raises.
+
+    If a notification is lost, the service manager's own configuration decides what happens.
     """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):

@@ -88,7 +88,10 @@ async def no_op() -> None:
 
 
 async def _never_halts() -> str:
-    """Wait forever. Only a node can halt, because only it has votes and a ledger to protect."""
+    """Wait forever. This is the default for services that have no safety halt.
+
+    Only a node halts itself, because only a node has votes and a ledger to protect.
+    """
     await asyncio.Event().wait()
     return ""
 
@@ -102,8 +105,10 @@ class Supervisor:
         wait_halted: Callable[[], Awaitable[str]] = _never_halts,
         reread: Callable[[], None] = lambda: None,
     ) -> None:
-        """Create the supervisor. `wait_halted` returns the reason once the node has halted
-        (`Driver.wait_halted`), and `reread` is called on SIGHUP.
+        """Create a supervisor for the given components of a server process.
+
+        `wait_halted` returns the reason once the node has halted (`Driver.wait_halted`), and
+        `reread` is called on SIGHUP.
         """
         self._parts = tuple(parts)
         self._wait_halted = wait_halted
@@ -229,8 +234,10 @@ class Supervisor:
 
 
 class Runnable(Protocol):
-    """An object that runs for the lifetime of the process: a `Supervisor` or an assembled node that
-    wraps one.
+    """The interface of a process's main object, which runs until shutdown and returns the exit
+    code.
+
+    It is a `Supervisor` or an assembled node that wraps one.
     """
 
     async def run(self, ready: Callable[[], None]) -> int: ...
@@ -300,9 +307,7 @@ def raise_open_files() -> None:
 
 
 def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
-    """Exclude all existing objects from garbage collection and set the collector's thresholds. The
-    defaults make collections rare.
-    """
+    """Tune Python's garbage collector to run rarely and to skip all objects that already exist."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*thresholds)

@@ -58,8 +58,9 @@ class _Window:
 
 
 class WindowStore(Storage, MovingWindowSupport):
-    """In-memory store for up to `keys_max` moving windows. The least recently used key is evicted
-    first.
+    """In-memory moving-window counters for rate limiting, one per key.
+
+    It holds up to `keys_max` keys, and evicts the least recently used first.
     """
 
     STORAGE_SCHEME = ["tallystick-windows"]
@@ -70,8 +71,10 @@ class WindowStore(Storage, MovingWindowSupport):
         keys_max: int = bounds.QUOTA_PRINCIPALS_MAX,
         leases: QuotaLeases | None = None,
     ) -> None:
-        """Create the store. With `leases`, usage on other servers also counts, except for ledger
-        lookups, which only load this server.
+        """Create the in-memory rate limit counters.
+
+        With `leases`, usage on other servers also counts towards the limits. The limit on ledger
+        lookups is never shared, because lookups load only this server.
         """
         super().__init__()
         self._leases = leases
@@ -83,8 +86,10 @@ class WindowStore(Storage, MovingWindowSupport):
         return ValueError
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        """Record `amount` and return True if the total in the last `expiry` seconds stays within
-        `limit`. Otherwise return False.
+        """Count usage against a key's rate limit, or return False if it would exceed the limit.
+
+        Records `amount` and returns True if the total in the last `expiry` seconds stays within
+        `limit`.
         """
         now = self._now_s()
         window = self._windows.use(key, _Window())
@@ -136,8 +141,9 @@ class ConcurrencyLimit:
     def __init__(
         self, each_max: int, all_max: int, what: str, nothing_done: str = NOTHING_ACCEPTED
     ) -> None:
-        """Create the limit. The error message names the resource as `what` and ends with
-        `nothing_done`.
+        """Create a concurrency limit with a maximum per client and a maximum in total.
+
+        The error message names the resource as `what` and ends with `nothing_done`.
         """
         self._each_max = each_max
         self._all_max = all_max
@@ -147,8 +153,10 @@ class ConcurrencyLimit:
 
     @contextmanager
     def of(self, principal: str, size: int) -> Iterator[None]:
-        """Reserve `size` units for the duration of the context. Raises `Refused(OVERLOADED)` if
-        that exceeds a limit, unless it is the only reservation under that limit.
+        """Reserve part of a limited resource for one client, for the duration of a `with` block.
+
+        Raises `Refused(OVERLOADED)` if `size` more units would exceed the per-principal or total
+        limit. A single reservation may exceed a limit if nothing else is reserved under it.
         """
         mine = self._of.get(principal, 0)
         if (mine and mine + size > self._each_max) or (
@@ -185,8 +193,10 @@ class Quotas:
         rules: RequestRules | None = None,
         leases: QuotaLeases | None = None,
     ) -> None:
-        """Create the limits. `nothing_done` is appended to each error message to explain what
-        happened to the request. `leases` shares the rate limits with other servers.
+        """Create a server's rate limits and concurrency limits.
+
+        `nothing_done` is appended to each error message to explain what happened to the request.
+        `leases` shares the rate limits with other servers.
         """
         self._nothing_done = nothing_done
         self._limiter = MovingWindowRateLimiter(WindowStore(now_s, leases=leases))
@@ -248,8 +258,11 @@ class Quotas:
     async def admit_request(
         self, principal: str, participant: ParticipantId | int | None, route: str
     ) -> None:
-        """Count one request like `take_request`, but delay a refusal by `REFUSAL_DELAY_S`. Otherwise a
-        client that retries immediately on every connection would slow down the others.
+        """Count one request against the rate limits. If it exceeds one, wait briefly and then
+        refuse it.
+
+        Without the delay (`REFUSAL_DELAY_S`), a client that retries immediately on every connection
+        would slow down the others.
         """
         try:
             self.take_request(principal, participant, route)
@@ -277,10 +290,11 @@ class Quotas:
     def take_transactions(
         self, principal: str, participant: ParticipantId | None, count: int
     ) -> None:
-        """Count `count` transactions against the principal's limit and, if `participant` is set,
-        the limit shared by all its principals.
+        """Count submitted transactions against the client's rate limit and that of its bank, if it
+        has one.
 
-        Raises `Refused(QUOTA_SPENT)` without counting any if either limit would be exceeded.
+        All principals of a bank (`participant`) share the bank's limit. Raises
+        `Refused(QUOTA_SPENT)` without counting any if either limit would be exceeded.
         """
         wanted = self._of(principal, participant)
         for quota, key, whose in wanted:
@@ -303,8 +317,11 @@ class Quotas:
         return taken
 
     def take_lookups(self, principal: str, count: int) -> int:
-        """Reserve ledger lookups for up to `count` refused transactions and return how many were
-        granted.
+        """Return how many of the requested ledger lookups the client's rate limit allows, and count
+        them.
+
+        A lookup checks whether a temporarily refused transaction is already known from an earlier
+        submission.
         """
         left = self._limiter.get_window_stats(self._looks, principal).remaining
         taken = min(count, left)

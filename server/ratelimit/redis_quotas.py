@@ -118,8 +118,10 @@ class RedisCounter:
     """
 
     def __init__(self, address: RedisAddress, about: str) -> None:
-        """Create the counter. `about` is a key namespace, such as the chain id, that separates it
-        from other users of the same Redis.
+        """Create the shared counter, and start connecting to Redis in the background.
+
+        `about` is a key namespace, such as the chain id, that separates it from other users of the
+        same Redis.
         """
         self._redis = address.client(answer_s=ANSWER_S)
         self._windows = RedisStorage(

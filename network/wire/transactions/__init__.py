@@ -87,7 +87,10 @@ class Issue(Envelope, frozen=True, tag=2):
 
 
 class Transfer(Envelope, frozen=True, tag=3):
-    """A payment from `account` to `creditor` that gets its final outcome immediately."""
+    """A payment that is settled or rejected in the block that includes it, and is never held.
+
+    It moves funds from `account` to `creditor`.
+    """
 
     creditor: Bytes20
     asset: AssetCode
@@ -98,8 +101,10 @@ class Transfer(Envelope, frozen=True, tag=3):
 
 
 class ChangeMembers(Envelope, frozen=True, tag=4):
-    """A transaction in which the governor changes the next epoch's validators and approves spare
-    ids.
+    """A transaction that adds or removes validators, effective from the next epoch.
+
+    It is sent by the governor. It can also approve spare ids, with which banks can later replace
+    their own validators.
     """
 
     leaving: Annotated[tuple[MemberId, ...], Meta(max_length=bounds.MEMBERS_CHANGED_MAX)]
@@ -118,9 +123,10 @@ class ChangeMembers(Envelope, frozen=True, tag=4):
 
 
 class ActivateSpare(Envelope, frozen=True, tag=5):
-    """A transaction that replaces a validator with a spare id and new keys, without a vote.
+    """A transaction with which a bank replaces its own validator, using a pre-approved id and new
+    keys.
 
-    It is sent by the root account of the validator's participant.
+    It needs no vote, and is sent by the root account of the validator's participant.
     """
 
     member: MemberId
@@ -160,9 +166,10 @@ class Ready(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc
 
 
 class RaiseLevel(Envelope, frozen=True, tag=7):
-    """A transaction in which the governor upgrades the network to the next protocol level.
+    """A transaction that upgrades the network to the next protocol version (protocol level).
 
-    It must be the only transaction in its block, and takes effect from the next block.
+    It is sent by the governor. It must be the only transaction in its block, and takes effect from
+    the next block.
     """
 
     level: Annotated[int, Meta(ge=2, lt=2**16)]
@@ -295,8 +302,9 @@ class Decide(Envelope, frozen=True, tag=10):
 
 
 class Subject(IntEnum):
-    """The subject of an attestation, which determines how its value is read. Append new numbers
-    only.
+    """The kind of check that a service attests to for a payment, such as sanctions screening.
+
+    It determines how the attested value is read. Add new numbers only at the end.
     """
 
     SCREENING = 1
@@ -387,7 +395,8 @@ KINDS: tuple[type[Transaction], ...] = (
 
 
 def parties_of(transaction: Transaction) -> tuple[bytes, bytes]:
-    """Return a transaction's sender and payee. If nothing is paid, both are the sender.
+    """Return a transaction's sender and payee. A transaction without a payee gives the sender
+    twice.
 
     The payee named in a `Decide` is not a party, because seeing its receipt would tip them off.
     """

@@ -1,4 +1,4 @@
-"""Encodes and decodes transactions, and computes their body ids.
+"""Encodes and decodes transactions, and hashes their encoded bytes to produce body ids.
 
 `decode` accepts only the canonical encoding of a transaction whose fields are in range. msgspec
 does not validate a struct that is constructed directly, so always sign and send
@@ -60,7 +60,9 @@ KIND_OF: Final = {number: kind for kind, number in NUMBER_OF.items()}
 
 
 def later_kind(raw: bytes) -> int | None:
-    """Return an encoded transaction's type number if it is newer than `KIND_NAMES`, else None."""
+    """Return an encoded transaction's type number if this release does not know the type, else
+    None.
+    """
     number = raw[3:4] if raw[:1] == b"\xdc" else raw[1:2]
     kind = int.from_bytes(number, "big")
     return kind if len(KIND_NAMES) < kind < 128 else None
@@ -73,15 +75,16 @@ def begins_with(raw: bytes, *fields: int | bytes) -> bool:
 
 
 def body_id(raw: bytes) -> BodyId:
-    """Return the body id of an encoded transaction: SHA-256(0x00 ‖ raw).
+    """Return the hash that identifies an encoded transaction, including its signatures.
 
-    It covers the signatures, and is the transaction's leaf hash in the block's RFC 6962 tree.
+    This body id is SHA-256(0x00 ‖ raw), which is the transaction's leaf hash in the block's RFC
+    6962 tree.
     """
     return BodyId(sha256(b"\x00" + raw).digest())
 
 
 def body_ids(raws: Sequence[bytes]) -> tuple[BodyId, ...]:
-    """Return the body id of each encoded transaction."""
+    """Return the hash (body id) of each encoded transaction, including its signatures."""
     return tuple(cast("list[BodyId]", leaf_hashes(raws)))
 
 
