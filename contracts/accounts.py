@@ -20,7 +20,7 @@ from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys
 
 
 def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account) -> Decision:
-    """Open an empty account for the sender's participant.
+    """Open an empty account at the sender's bank.
 
     Returns a settled decision with the new account id, or a rejection with NOT_PERMITTED.
     """
@@ -43,9 +43,11 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
 
 
 def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
-    """Replace the keys and threshold of `transaction.holder`, effective from the next transaction.
+    """Replace an account's signing keys and signature threshold, effective from the next
+    transaction.
 
-    Rejects with NOT_PERMITTED if that account does not exist or `account` may not change it.
+    Rejects with NOT_PERMITTED if that account (`transaction.holder`) does not exist or the sender
+    (`account`) may not change it.
     """
     holder = working.accounts[transaction.holder]
     if holder is None or not may_replace_keys(account, holder):

@@ -20,7 +20,9 @@ It is limited because the validator might later be downgraded to an older releas
 
 
 def orderable_until(time_ms: int, max_validity_ms: int) -> tuple[int, int]:
-    """Return the earliest and latest `valid_until` allowed in a block with time `time_ms`."""
+    """Return the earliest and latest expiry time that a transaction may have to be included in a
+    block with the given timestamp.
+    """
     return time_ms, time_ms + max_validity_ms
 
 
@@ -50,24 +52,25 @@ def settle_by_passed(settle_by_ms: int, time_ms: int) -> bool:
 
 
 def is_readiness_valid(until_ms: int, time_ms: int) -> bool:
-    """Return whether a readiness statement that expires at `until_ms` is valid at `time_ms`."""
+    """Return whether a validator's statement that it is ready for a protocol upgrade is valid at
+    block time `time_ms`. It must not have expired, nor expire too far in the future.
+    """
     return time_ms <= until_ms <= time_ms + READY_MS_MAX
 
 
 def id_reserved_ms(parameters: Parameters) -> int:
-    """Return how long an (account, id) stays reserved after the block that used it, in
-    milliseconds.
+    """Return how many milliseconds must pass before an account can reuse a transaction id
+    (idempotency key).
 
-    The transaction's expiry window closes at most `max_validity + window` later. The id stays
-    reserved for another `max_validity`. By then, every transaction signed with that id before the
-    window closed has also expired.
+    The period starts at the block that used the id. The transaction's expiry window closes at most
+    `max_validity + window` later. The id stays reserved for another `max_validity`. By then, every
+    transaction signed with that id before the window closed has also expired.
     """
     return 2 * parameters.max_validity_ms + parameters.window_ms
 
 
 def reserved_since_ms(time_ms: int, parameters: Parameters) -> int:
-    """Return the earliest block time whose ids are still reserved at `time_ms`.
-
-    Ids that were used before that time can be reused.
+    """Return the cutoff time for duplicate detection at block time `time_ms`. Transaction ids
+    (idempotency keys) that were used before the cutoff can be reused.
     """
     return time_ms - id_reserved_ms(parameters)

@@ -1,6 +1,8 @@
-"""Applies the fraud score rule to a `Payment`. A `Transfer` is never scored.
+"""Checks a payment's fraud score during execution, and holds the payment for manual review if the
+AML rule requires it.
 
-The rule is in `tallystick.contracts.aml.rules.fraud_score`, and scores are recorded by
+Only a `Payment` is scored, never a `Transfer`. The rule is in
+`tallystick.contracts.aml.rules.fraud_score`, and scores are recorded by
 `tallystick.contracts.attestations`.
 """
 
@@ -22,7 +24,7 @@ def apply_fraud_score(
     findings: tuple[Finding, ...],
     reason: RejectReason | None,
 ) -> tuple[tuple[Finding, ...], RejectReason | None]:
-    """Add the fraud score finding to a payment's findings.
+    """Evaluate a payment's fraud score, and add the result to the results of its other AML checks.
 
     Returns the findings and the reason to stop the payment, or None as the reason if it may
     proceed. A score stops a payment only if the review limit `people` covers its amount, so a score

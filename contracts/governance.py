@@ -158,7 +158,7 @@ def _role_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
 
 
 def _limits_after(working: WorkingSet, wish: Change) -> tuple[Limit, ...] | RejectReason:
-    """Return the `rules` entries with the new limits applied, or the reason to reject the
+    """Return the AML limits that result from a governance change, or the reason to reject the
     change.
     """
     added = {asset.code for asset in wish.assets}
@@ -192,7 +192,9 @@ def _added(working: WorkingSet) -> tuple[str, ...]:
 
 
 def _write(working: WorkingSet, wish: Change) -> None:
-    """Write the change's tiers, roles and assets to the working set."""
+    """Apply a validated governance change to the block's pending state: account tiers, role
+    assignments and new assets.
+    """
     signed = working.height, wish.account, wish.id
     for tier in wish.tiers:
         holder = present(

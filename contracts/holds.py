@@ -164,7 +164,9 @@ def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -
 
 
 def is_still_held(working: WorkingSet, entry: bytes) -> bool:
-    """Return whether the payment in this expiry window entry is still held."""
+    """Return whether a payment is still held for manual review, given its replay protection
+    entry.
+    """
     return working.record(_key_of(working, entry)) is not None
 
 
@@ -176,7 +178,11 @@ def _key_of(working: WorkingSet, entry: bytes) -> bytes:
 
 
 def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
-    """Expire the held payments and delete the attestations in the closing windows' `entries`."""
+    """Process transactions whose deadlines have passed: expire the payments that are still held for
+    review, and delete expired attestations, such as fraud scores.
+
+    `entries` are the transactions' entries in the expiry windows that are being closed.
+    """
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:

@@ -48,7 +48,8 @@ def check_supply(
 
 
 def check_waiting(state: StateReader, result: BlockResult) -> dict[str, int]:
-    """Check that each held payment is created with an interim outcome and resolved exactly once.
+    """Check that each payment held for manual review gets a provisional outcome when it is held,
+    and exactly one final outcome when it is resolved.
 
     Returns the net increase in reserved funds per asset code, in minor units. Held payments are
     read from the state records only.
@@ -109,7 +110,8 @@ def _name(account: Account) -> dict[str, object]:
 
 
 def check_consumed_once(result: BlockResult, transactions: int) -> None:
-    """Check that each transaction has exactly one outcome and one expiry window entry.
+    """Check that each transaction in the block has exactly one outcome and one replay protection
+    entry.
 
     Each must also have either used its id or been rejected without using it. Held payments resolved
     in this block have an outcome too, but were consumed in an earlier block.

@@ -48,7 +48,8 @@ def first_membership(genesis: Genesis) -> dict[bytes, bytes]:
 
 
 def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> Decision:
-    """Apply the governor's request to add or remove validators and approve spare ids.
+    """Apply the network governor's request to add or remove validators, or to reserve ids for
+    future replacement validators (spares).
 
     Rejects with the first that applies of NOT_PERMITTED, EPOCH_CLOSING, TOO_MANY_EPOCHS,
     UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT, MEMBER_KEY_USED, BAD_VOTE_KEY,
@@ -90,7 +91,8 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
 
 
 def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -> Decision:
-    """Replace a bank's validator with a spare id and new keys, at its root account's request.
+    """Replace a bank's validator with a new one that has new keys and a pre-approved replacement
+    id. The request must come from the bank's root account.
 
     Rejects with the first that applies of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING,
     TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY and BAD_CHECKPOINT_KEY.
@@ -120,13 +122,17 @@ def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -
 
 
 def _membership(working: WorkingSet) -> Membership:
-    """Return the parent state's validator set record, which exists from height 0."""
+    """Return the validator set record as it was before this block. The record exists from
+    genesis.
+    """
     now = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
     return present(now, "the ledger has no validator set record")
 
 
 def _used_ids(now: Membership) -> set[NodeId]:
-    """Return the ids of all current validators, former validators and spares."""
+    """Return all validator ids that are taken: those of current and former validators, and those
+    reserved for replacements.
+    """
     members, spares = {each.id for each in now.members}, {each.id for each in now.spares}
     return members | spares | {each.id for each in now.retired}
 

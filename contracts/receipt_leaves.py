@@ -49,7 +49,9 @@ Accounts: TypeAlias = Mapping[bytes, Account | None]
 
 
 def _encode_leaves_v1(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
-    """Encode a block's outcomes as version 1 leaves, which are always final."""
+    """Encode a block's transaction outcomes as Merkle leaves in format version 1, in which every
+    outcome is final.
+    """
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
     # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
     outcomes = [
@@ -78,7 +80,9 @@ def _encode_leaves_v1(block: BlockInput, made: Sequence[Decision], _accounts: Ac
 
 
 def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
-    """Encode a block's outcomes as version 2 leaves. A held payment's outcome is not final."""
+    """Encode a block's transaction outcomes as Merkle leaves in format version 2, which marks the
+    outcome of a payment held for review as provisional.
+    """
     lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
     findings = _findings(block, made, accounts)
     hashes = commitments_to(findings)
@@ -148,7 +152,9 @@ def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list
 
 
 def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> list[bytes]:
-    """Return each transaction's blinded and encoded AML findings, or empty bytes if no rule ran."""
+    """Encode each transaction's AML check results with a secret salt, so that they cannot be
+    guessed from their hash. The result is empty for a transaction that no AML rule checked.
+    """
     seeds = [
         present(
             accounts[checked.transaction.account],

@@ -1,4 +1,6 @@
-"""Records ordered transactions in expiry windows, for replay protection and non-inclusion proofs.
+"""Records every transaction in a block, to prevent replays and to support proofs that a transaction
+was never included. The entries are grouped by transaction deadline into time intervals called
+expiry windows.
 
 A transaction signed by the account's keys uses up its (account, id). A transaction rejected before
 that point (unknown account, wrong keys, id already used) is consumed by body id only. A third
@@ -10,7 +12,8 @@ add to it, the window is closed, and its record holds the Merkle root of the sor
 Non-inclusion proofs are verified against that root.
 
 Id retention is defined in `tallystick.contracts.deadlines` and the entry format in
-`tallystick.network.proofs.expiry_windows`. Nodes provide stored entries through `StateReader.consumed`.
+`tallystick.network.proofs.expiry_windows`. Nodes provide stored entries through
+`StateReader.consumed`.
 """
 
 from collections import defaultdict
@@ -69,7 +72,9 @@ TAKES_NO_ID: Final = frozenset(_FLAGS)
 
 
 class HeldPaymentExpiry(NamedTuple):
-    """The information about held payments that is needed to close expiry windows."""
+    """The inputs needed to limit how many payments held for manual review can expire in one
+    block.
+    """
 
     decided: int
     """The number of held payments that this block's transactions resolved."""
@@ -78,7 +83,8 @@ class HeldPaymentExpiry(NamedTuple):
 
 
 def flag_of(outcome: Outcome) -> bytes:
-    """Return the flag of a transaction's expiry window entry.
+    """Return the status byte of a transaction's replay protection entry. It records, for example,
+    whether the transaction used up its id or was held for review.
 
     `outcome` is the outcome from the block that ordered the transaction.
     """
@@ -90,9 +96,11 @@ def flag_of(outcome: Outcome) -> bytes:
 
 
 def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, bytes], list[bytes]]:
-    """Return a block's expiry window entries and the body ids of transactions that used no id.
+    """Build the replay protection entries for a block's transactions. Also return the hashes of the
+    transactions that were rejected without using up their idempotency key.
 
-    Entries are concatenated per window in block order, keyed by the window's start in milliseconds.
+    Entries are concatenated per expiry window in block order, keyed by the window's start in
+    milliseconds.
     """
     window_ms = block.parameters.window_ms
     consumed: defaultdict[int, list[bytes]] = defaultdict(list)
@@ -114,12 +122,13 @@ def window_records(
     entries_max: int,
     held_expiry: HeldPaymentExpiry,
 ) -> tuple[dict[bytes, bytes], list[bytes]]:
-    """Return the expiry window records that a block changes, and the entries it hashed for closing.
+    """Compute a block's changes to the replay protection state. Return the changed state records,
+    and the entries of expired transactions that the block processed.
 
-    The records cover windows with new entries, windows that the block closes, and the `WindowsMark`
-    that tracks closing progress. The hashed entries are in window order. `consumed` holds the
-    block's entries as returned by `consume`. `entries_max` limits how many entries the block
-    hashes; 0 closes no window.
+    The records cover expiry windows with new entries, windows that the block closes, and the
+    `WindowsMark` that tracks closing progress. The processed entries are those hashed to close a
+    window, in window order. `consumed` holds the block's entries as returned by `consume`.
+    `entries_max` limits how many entries the block hashes; 0 closes no window.
     """
     mark = present(
         decode_record(WINDOWS_MARK, state.record(WINDOWS_KEY)),
@@ -153,12 +162,14 @@ def window_records(
 
 
 class _WindowCloser:
-    """Closes expiry windows, oldest first, within one block's work budget.
+    """Computes the final Merkle root of each expiry window (the transactions whose deadlines fall
+    in one time interval) after the interval has passed. The work is spread over several blocks,
+    oldest window first.
 
-    A block hashes up to as many entries as it can order, so closing keeps up with any load. A
-    window can be closed once the parent block's time is past its end. Entries are hashed in
-    ascending order, so the next block can resume from two values in the `WindowsMark`: the number
-    of entries hashed and the roots of their subtrees.
+    This is called closing the window. A block hashes up to as many entries as it can order, so
+    closing keeps up with any load. A window can be closed once the parent block's time is past its
+    end. Entries are hashed in ascending order, so the next block can resume from two values in the
+    `WindowsMark`: the number of entries hashed and the roots of their subtrees.
     """
 
     def __init__(
@@ -185,7 +196,10 @@ class _WindowCloser:
         )
 
     def work(self) -> None:
-        """Close expiry windows until the block's budget is used up or none are left."""
+        """Compute the final Merkle roots of past expiry windows (groups of transactions with
+        deadlines in the same time interval), until all are done or the block's work limit is
+        reached.
+        """
         for _ in range(WINDOWS_PER_BLOCK_MAX):
             if self.oldest_ms >= self._mark.current_ms:
                 return
@@ -198,8 +212,8 @@ class _WindowCloser:
             self.oldest_ms += self._window_ms
 
     def _closed(self, opened: OpenWindow) -> bool:
-        """Hash the oldest window's entries within the budget, and return whether it is now
-        closed.
+        """Add expired transactions to the Merkle tree of the oldest unfinished time window, up to
+        the block's work limit. Return whether the tree is now complete.
         """
         if not self._left:
             return False
@@ -231,8 +245,8 @@ class _WindowCloser:
         return True
 
     def _affordable(self, entries: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the longest prefix of `entries` that stays within the block's limit on
-        expirations.
+        """Truncate a list of replay protection entries, so that processing them expires no more
+        held payments than one block allows.
 
         Payments that are already resolved do not count. Otherwise closing would fall behind when
         many payments go through manual review.

@@ -1,4 +1,5 @@
-"""Looks up the accounts that hold network-wide roles, such as governor, compliance and successor.
+"""Looks up the accounts that hold network-wide administrative roles, such as the network's
+governor, its compliance authority and the governor's designated successor.
 
 A role is held by one account, whose threshold determines how many signatures are required. By
 default, the governor is the root account of the participant named in the genesis document, and the
@@ -41,6 +42,10 @@ def is_governor(working: WorkingSet, account: bytes) -> bool:
 
 
 def record_governor_activity(working: WorkingSet) -> None:
-    """Record the block time as the governor's last activity, if the level supports a successor."""
+    """Record the time of the network governor's latest action, so that a designated successor can
+    take over only after a period of inactivity.
+
+    Does nothing at protocol levels that do not support a successor.
+    """
     if "life" in dict(working.level.records):
         working.written[LIFE_KEY] = LIFE.encode(GovernorActivityRecord(1, working.time_ms))

@@ -134,7 +134,10 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         self.sent = _with(self.sent, code, window)
 
     def encode(self) -> bytes:
-        """Return the canonical encoding of the account record, which excludes the seed."""
+        """Return the canonical encoding of the account record.
+
+        It excludes `seed`, the random salt of the account's leaf in the state tree.
+        """
         if self.began:
             return _encode((1, *astuple(self)[:-1]))
         return _encode(
@@ -190,7 +193,9 @@ _decode_own = Codec(Account, ACCOUNT.bytes_max).decode_own
 
 
 def _with(entries: tuple[tuple[str, T], ...], code: str, value: T) -> tuple[tuple[str, T], ...]:
-    """Return `entries` with the value for `code` set to `value`, sorted by code."""
+    """Return a copy of a list of (asset code, value) pairs with one asset's value added or
+    replaced, sorted by asset code.
+    """
     if len(entries) == 1 and entries[0][0] == code:  # the common case
         return ((code, value),)
     return tuple(sorted({**dict(entries), code: value}.items(), key=itemgetter(0)))
@@ -225,8 +230,8 @@ class RetiredValidator(Struct, array_like=True, frozen=True, forbid_unknown_fiel
 
 
 class Membership(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The `members` record: current validators, former validators and spare ids, each sorted by
-    id.
+    """The state record that lists the current validators, the former validators, and the ids
+    reserved for replacement validators. Each list is sorted by id.
     """
 
     format: Literal[1, 2]
@@ -243,8 +248,9 @@ class Membership(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     """One key per validator, in the order of `members`. Empty if the network has no checkpoints."""
 
     def voting(self) -> EpochMembers:
-        """Return the validator set, whose digest is `Result.next_epoch` in the previous epoch's
-        last block.
+        """Return the validator set of this epoch.
+
+        The last block of the previous epoch commits to its digest in `Result.next_epoch`.
         """
         return EpochMembers(self.epoch, self.members, self.checkpoint_keys)
 
@@ -266,19 +272,24 @@ class StateReader(Protocol):
         ...
 
     def taken(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
-        """Return the (account ‖ id) keys used at or after `since_ms`, each with the digest that
-        used it.
+        """Check which of the given idempotency keys have been used since `since_ms`. Return each
+        used key with the digest of the transaction that used it.
+
+        A key is the account id followed by the transaction's id.
         """
         ...
 
     def rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
-        """Return the subset of `body_ids` that were ordered but rejected without using their id."""
+        """Return those of the given transaction hashes that are already on the ledger as rejections
+        that did not use up an idempotency key, such as for wrong signing keys.
+        """
         ...
 
     def consumed(self, start_ms: int, begin: int, end: int, /) -> Sequence[bytes]:
-        """Return sorted entries `begin` to `end - 1` of the expiry window that starts at
-        `start_ms`.
+        """Return a slice of the sorted replay protection entries for the transactions whose
+        deadlines fall in one time window.
 
+        The expiry window starts at `start_ms`, and the slice is entries `begin` to `end - 1`.
         Called only for a window that can no longer receive entries and is not yet closed.
         """
         ...
@@ -493,8 +504,8 @@ class WorkingSet:
         return self.written[key] if key in self.written else self.state.record(key)
 
     def records(self) -> dict[bytes, bytes | None]:
-        """Return the encoded records that the block changed, excluding accounts and expiry
-        windows.
+        """Return the encoded state records that the block changed, except for accounts and replay
+        protection records.
         """
         changed: dict[bytes, bytes | None] = {
             asset_key(code): ASSET.encode(present(self.assets[code], code)) for code in self.issued

@@ -128,7 +128,9 @@ _RAISING: Final = _Contracts({RaiseLevel: raise_level})
 
 
 def kinds_of(level: Level) -> AbstractSet[type]:
-    """Return the transaction types allowed at `level`, excluding `RaiseLevel`, which always is."""
+    """Return the transaction types that a protocol level allows. The protocol upgrade transaction
+    (`RaiseLevel`) is always allowed and is not listed.
+    """
     return frozenset(_EXECUTED_BY[level.number])
 
 
@@ -149,8 +151,8 @@ def work_of_all(transactions: Sequence[Transaction]) -> int:
 
 
 def _work(transactions: int, signatures: int, keys: int) -> int:
-    """Return the execution cost for the given counts. Each transaction is charged for two
-    records.
+    """Return the execution cost of a given number of transactions, signatures and new keys. Each
+    transaction is charged for two state records.
     """
     return WORK_SIGNATURE * signatures + 2 * WORK_RECORD * transactions + WORK_KEY * keys
 
@@ -159,7 +161,9 @@ _PAYS: Final = frozenset((Transfer, Payment))
 
 
 def _new_keys(transaction: Transaction) -> int:
-    """Return a transaction's type-specific cost, such as for new keys, in units of `WORK_KEY`."""
+    """Return the extra execution cost that depends on a transaction's type, such as for registering
+    new keys. The unit is the cost of one key (`WORK_KEY`).
+    """
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         return len(transaction.keys)
     if isinstance(transaction, ChangeMembers | ActivateSpare):
@@ -207,7 +211,9 @@ def check_block(state: StateReader, block: BlockInput) -> RejectReason | None:
 
 
 def _raise_fault(state: StateReader, block: BlockInput) -> RejectReason | None:
-    """Return the reason why the block's protocol upgrade would fail, or None if it would settle."""
+    """Check a block that contains a protocol upgrade. Return the reason why the upgrade would be
+    rejected, or None if it would succeed.
+    """
     checked = block.transactions[0]
     fault = _ordering_fault(state, block, {checked.body_id})
     if fault is not None:

@@ -87,14 +87,16 @@ def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
 
 
 def ready_count_required(members: MemberSet) -> int:
-    """Return how many validators must be ready for an upgrade: a quorum plus one, or all if
-    fewer.
+    """Return how many validators must be ready for a protocol upgrade: one more than a quorum, but
+    no more than the number of validators.
     """
     return min(len(members), members.quorum + MORE_THAN_A_QUORUM)
 
 
 def _enough_ready(working: WorkingSet, wish: RaiseLevel, now: Membership) -> bool:
-    """Return whether there are enough readiness statements and all are authentic and unexpired."""
+    """Return whether enough validators have signed that they are ready for the protocol upgrade.
+    Every signed statement must be authentic and unexpired.
+    """
     members = MemberSet.of(now.voting(), working.engine)
     if len(wish.ready) < ready_count_required(members):
         return False

@@ -358,11 +358,11 @@ class _SharedComponents:
         more: tuple[Component, ...],
         wait_halted: Callable[[], Awaitable[str]],
     ) -> Composed:
-        """Put the components in startup order: storage, the driver, then peers and the API.
-        `opened` closes the files.
+        """Return the assembled node, with its components in startup order: storage, the main loop,
+        peer connections and the API.
 
-        On shutdown, a leader transfers leadership after the API stops and while its peers are still
-        connected.
+        `opened` closes the files. On shutdown, a leader transfers leadership after the API stops
+        and while its peers are still connected.
         """
 
         async def close() -> None:
@@ -427,8 +427,8 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
 
 
 def _construct_core(make: Callable[[], CoreT]) -> CoreT:
-    """Construct the core from the database, converting an undecodable record into an
-    `OperationalError`.
+    """Load the node's consensus and ledger state from the database. Raises `OperationalError` if a
+    stored record cannot be decoded.
     """
     try:
         return make()
@@ -471,10 +471,11 @@ def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
 
 
 def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> Component:
-    """Return a component that stops the node when more than f peers report that it was removed from
-    the validator set.
+    """Return a background component that stops the node once enough peers report that it was
+    removed from the validator set.
 
-    A validator that was removed while offline cannot learn this from its own ledger.
+    More than f peers must report this, so that at least one of them is honest. A validator that was
+    removed while offline cannot learn this from its own ledger.
     """
 
     async def look() -> None:

@@ -27,8 +27,10 @@ _KEY_SOURCES: Final = ("file:", "env:", "pkcs11:")
 
 @dataclass(frozen=True, slots=True)
 class PeerConfig:
-    """Connection settings for a peer. Its operator chooses its address. Its key is pinned in
-    genesis (validators) or here (observers).
+    """Connection settings for a peer node: its address and its pinned TLS key.
+
+    The peer's operator chooses the address. A validator's key is pinned in genesis, and an
+    observer's key only here.
     """
 
     id: int

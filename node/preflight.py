@@ -58,7 +58,12 @@ def checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSig
 
 
 def check_id(config: NodeConfig, genesis: Genesis) -> None:
-    """Check that genesis lists this node's id as a validator or spare, unless `joining` is set."""
+    """Check that the genesis document lists this node's id as a validator or as a pre-approved
+    replacement for one.
+
+    The check is skipped if the configuration sets `joining`, for a validator that will be added
+    later.
+    """
     known = [each.id for each in genesis.members] + [each.id for each in genesis.spares]
     if config.id not in known and not config.joining:
         raise OperationalError(

@@ -71,7 +71,9 @@ def active_rules(record: bytes | None, height: int) -> ActiveRules:
 
 @lru_cache(maxsize=8)
 def _decoded(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
-    """Decode the `rules` record into its activation heights (ascending from 0) and its limits."""
+    """Decode the ledger's record of AML rules. Return the block heights at which the rules change,
+    ascending from 0, and all limits.
+    """
     try:
         limits = limits_in(record)
     except Refused as refused:
@@ -81,12 +83,15 @@ def _decoded(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
 
 @lru_cache(maxsize=8)
 def _since(record: bytes | None, height: int) -> ActiveRules:
-    """Return the rules in force from `height`, one of the activation heights from `_decoded`."""
+    """Return the AML rules that are in force from a block height at which the rules change."""
     return rules_of(in_force(_decoded(record)[1], height))
 
 
 def rules_of(limits: Iterable[Limit]) -> ActiveRules:
-    """Group limits by asset and tier. The input has at most one per rule, asset and tier."""
+    """Group AML limits by asset and account tier.
+
+    The input must have at most one limit for each combination of rule, asset and tier.
+    """
     caps: dict[tuple[str, int], PaymentCap] = {}
     totals: dict[tuple[str, int], RollingTotal] = {}
     people: dict[tuple[str, int], ReviewLimit] = {}

@@ -40,8 +40,10 @@ async def address(request: web.Request) -> web.Response:
 
 
 async def _opened_with(request: web.Request, account: AccountId, wanted: bytes) -> bool:
-    """Return whether the transaction at the `opened` query position created `account` with only the
-    key of the address `wanted`.
+    """Return whether the account was opened with the Ethereum address's key as its only key.
+
+    The query parameter `opened` gives the ledger position of the opening transaction. Returns False
+    if it is absent.
     """
     text = request.query.get("opened")
     if text is None:

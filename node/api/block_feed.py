@@ -1,4 +1,5 @@
-"""Serves final blocks in their stored form to the books service and other followers of the ledger.
+"""Serves final blocks, exactly as stored, to clients that follow the ledger, such as the indexer
+(the books service).
 
 A client that is up to date can long-poll for the next block. Each block range is read as one
 throttled task (`cpu_throttle`); `node.core.sync.block_ranges` determines its contents.

@@ -56,8 +56,10 @@ class CpuThrottle:
     async def bundle(
         self, reader: Ledger, height: int, indexes: Sequence[int], for_customer: bool = False
     ) -> bytes:
-        """Return a receipt bundle for one block, throttled unless the block is cached. With
-        `for_customer`, the AML findings are removed.
+        """Return the encoded receipts of several transactions in one block. The work is throttled
+        unless the block is cached.
+
+        If `for_customer` is True, the AML findings are removed.
         """
         found = await self._of_block(reader, height, lambda: reader.bundle(height, indexes))
         if for_customer and isinstance(bundle := BUNDLE.decode_own(found), Bundle2):

@@ -67,8 +67,10 @@ class Network:
     def headroom(
         self, account: AccountView, rules: bytes | None, height: int, time_ms: int
     ) -> tuple[Headroom, ...]:
-        """Return the account's remaining AML limits per asset for the block after `height`. `rules`
-        is the ledger's encoded `rules` record.
+        """Return how much the account may still send of each asset under its AML limits.
+
+        The limits are those in force in the block after `height`. `rules` is the ledger's encoded
+        `rules` record.
         """
         active = active_rules(rules, height + 1)
         added = sorted({asset for asset, _ in active} - self.exponents.keys())
@@ -80,7 +82,10 @@ class Network:
 
 @dataclass(frozen=True, slots=True)
 class ApiParts:
-    """The dependencies of the API handlers. An observer has `audit` but no `submitter`."""
+    """The objects and settings that the API handlers depend on.
+
+    An observer (a non-voting node) has `audit` but no `submitter`.
+    """
 
     network: Network
     node: Node

@@ -35,8 +35,10 @@ async def why_stalled(request: web.Request) -> web.Response:
 
 
 async def evidence(request: web.Request) -> web.Response:
-    """Respond with one page of equivocation evidence, starting at `from`. A document that exceeds
-    the size limit is sent on its own.
+    """Respond with one page of the evidence that validators signed conflicting messages.
+
+    The query parameter `from` is the index of the first item. An item that exceeds the page size
+    limit is sent on its own.
     """
     first = height_of("from", request.query.get("from", "0"))
     found = request.app[PARTS].node.reader.evidence()

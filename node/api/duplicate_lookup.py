@@ -33,11 +33,11 @@ async def resolve_duplicates(
     raws: Sequence[bytes],
     answers: Sequence[Answer],
 ) -> tuple[Answer, ...]:
-    """Return `answers` with each temporary refusal replaced by the transaction's actual state, if
-    that is known.
+    """Correct the results of transactions that were refused for lack of capacity but had already
+    been submitted earlier. Each gets its actual state, such as final or pending.
 
-    Lookups are rate limited per principal. Beyond that limit the refusal is kept, and it applies
-    only to this request.
+    Returns all results, in order. Lookups are rate limited per principal. Beyond that limit the
+    refusal is kept, and it applies only to this request.
     """
     told = list(answers)
     open_ = [index for index, answer in enumerate(answers) if answer.reason in TEMPORARY_REASONS]

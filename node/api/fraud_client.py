@@ -1,8 +1,10 @@
-"""Requests a score from the bank's fraud service before a holdable payment is ordered (rule R28).
+"""Requests a fraud score for a payment from the bank's fraud service before the node submits the
+payment to consensus.
 
-The service returns a signed attestation, which is ordered before the payment. If the service is
-down, slow or returns invalid data, the payment proceeds without a score and the ledger's rule
-(`contracts.fraud_score`) decides the outcome. Scores are computed by `services.fraud`.
+Only payments that can be held for review are scored (AML rule R28). The service returns a signed
+attestation, which is ordered before the payment. If the service is down, slow or returns invalid
+data, the payment proceeds without a score and the ledger's rule (`contracts.fraud_score`) decides
+the outcome. Scores are computed by `services.fraud`.
 """
 
 import asyncio
@@ -51,17 +53,21 @@ class Rules(Protocol):
     """The ledger's rules on which payments need a fraud score and who may sign it."""
 
     def wanted(self, bodies: Sequence[bytes], bank: ParticipantId | None) -> dict[bytes, int]:
-        """Return the transactions in `bodies` that need a score, each with its scoring timeout in
-        ms. `bank` is None if the client may act for any bank.
+        """Return the transactions that need a fraud score, each with the number of milliseconds to
+        wait for it.
+
+        `bank` is None if the client may act for any bank.
         """
 
     def speaker(self) -> bytes | None:
-        """Return the account with the `score` role, or None if no account has it."""
+        """Return the id of the account that is authorized to sign fraud scores, or None if there is
+        none.
+        """
 
 
 class ScoredSubmitter:
-    """A `ports.Submitter` that gets fraud scores for payments before it submits them to the
-    node.
+    """Wraps the node's transaction submitter, so that payments get a fraud score before they are
+    submitted.
     """
 
     def __init__(
@@ -112,8 +118,10 @@ class ScoredSubmitter:
         participant: ParticipantId | None,
         timeout_s: float,
     ) -> tuple[Answer, ...]:
-        """Score the payments that need it, then submit all transactions as `ports.Submitter`
-        describes.
+        """Get fraud scores for the payments that need one, then submit all transactions to the
+        node.
+
+        Arguments and results are as for `ports.Submitter`.
         """
         if payments := self._rules.wanted(bodies, participant):
             began_s = time.monotonic()
@@ -166,8 +174,8 @@ class ScoredSubmitter:
             self._waited.observe(time.monotonic() - began_s)
 
     async def _ordered(self, said: Sequence[bytes]) -> tuple[int, str]:
-        """Submit score attestations. Return the number that became final and the reason for the
-        first failure.
+        """Submit the fraud service's signed scores to the ledger. Return how many became final, and
+        the reason for the first failure.
         """
         speaker = self._rules.speaker()
         # These bypass the per-bank submission check, so accept only scores from the authorized
@@ -201,7 +209,11 @@ class ScoredSubmitter:
 
 
 class ScoredPayments:
-    """Implements `Rules` from the ledger's AML rule for each payer's tier, cached per block."""
+    """Determines which payments need a fraud score, from the ledger's AML rules for the payer's
+    account tier.
+
+    Implements `Rules`. The rules are cached until the next block.
+    """
 
     def __init__(self, reader: Callable[[], Ledger], digest: Callable[[Payment], bytes]) -> None:
         self._reader, self._digest = reader, digest
@@ -230,13 +242,18 @@ class ScoredPayments:
         return wanted
 
     def speaker(self) -> bytes | None:
-        """Return the account with the `score` role, or None if no account has it."""
+        """Return the id of the account that is authorized to sign fraud scores, or None if there is
+        none.
+        """
         self._rules(self._reader())
         return self._speaker
 
     def _is_open(self, payment: Payment, reader: Ledger) -> bool:
-        """Return whether a payment can still be ordered: it has not expired and is not a duplicate.
-        An old id may have become free again.
+        """Return whether a payment can still be included in a block: it has not expired and is not
+        already on the ledger.
+
+        A different payment with the same id does not count, because an old id may have become free
+        again.
         """
         if payment.valid_until_ms < reader.time_ms:
             return False
@@ -244,7 +261,9 @@ class ScoredPayments:
         return taken is None or taken.digest != self._digest(payment)
 
     def _rules(self, reader: Ledger) -> Mapping[tuple[str, int], int]:
-        """Return the scoring timeout in ms for each (asset, tier)."""
+        """Return how many milliseconds to wait for a fraud score, for each asset and account tier
+        that requires one.
+        """
         if reader.height != self._height:
             rules, role = (reader.proven(key).value for key in (RULES_KEY, _ROLE_KEY))
             active = active_rules(rules, reader.height + 1)
@@ -272,8 +291,9 @@ _PAYMENT: Final = NUMBER_OF[Payment]
 
 
 def _payment_in(raw: bytes) -> Payment | None:
-    """Decode `raw` as a holdable payment. Return None for other transactions and for malformed
-    bytes, which are refused elsewhere.
+    """Decode a transaction if it is a `Payment`, the only type that gets a fraud score.
+
+    Returns None for other transactions and for malformed bytes, which are refused elsewhere.
     """
     if begins_with(raw, _PAYMENT):
         with suppress(Refused):

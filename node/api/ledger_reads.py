@@ -129,7 +129,9 @@ async def receipt(request: web.Request) -> web.Response:
 
 
 async def used_ids(request: web.Request) -> web.Response:
-    """Respond with the subset of the requested ids that the account has already used."""
+    """Look up a list of payment ids (idempotency keys), and respond with those that the account has
+    already used.
+    """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, reader = AccountId(path_bytes(request, "account", 20)), parts.node.reader
     _may_ask_for(principal, account, reader.account(account))
@@ -160,8 +162,10 @@ def _has_every_block(reader: Ledger) -> bool:
 async def _with_receipts(
     request: web.Request, answer: schemas.IdsResponse, places: Mapping[int, Sequence[int]]
 ) -> schemas.IdsResponse:
-    """Add the transactions at `places` (height to indexes) and their receipts to `answer`, up to
-    the response size limit.
+    """Add the transactions that used the requested payment ids, and their receipts, to the
+    response. Stops at the response size limit.
+
+    `places` maps each block height to the transactions' indexes in that block.
     """
     reader, bytes_left = request.app[PARTS].node.reader, bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     transactions: list[str] = []
@@ -189,8 +193,9 @@ async def _with_receipts(
 
 @confirmable
 async def absence(request: web.Request) -> web.Response:
-    """Respond with a non-inclusion proof for a transaction. The client adds the transaction itself
-    to complete the proof.
+    """Respond with a proof that a transaction was never included in the ledger.
+
+    The client adds the transaction itself to complete the proof.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, id_ = AccountId(path_bytes(request, "account", 20)), path_bytes(request, "id", 32)
@@ -409,8 +414,12 @@ def _may_see_receipt(
 
 
 def _may_see_attestations(principal: Principal) -> bool:
-    """Return whether the principal may read the attestations, such as fraud scores, of an account
-    that it may read. The bank that merely hosts the service's account may not."""
+    """Return whether the caller may see attestations, such as fraud scores, among an account's
+    transactions.
+
+    This requires `read:all` or a token bound to accounts. It is not enough for the caller's bank to
+    host the attesting service's account.
+    """
     return Scope.READ_ALL in principal.scopes or principal.is_customer
 
 
@@ -431,7 +440,8 @@ def _may_see_account(principal: Principal, account: AccountId, record: AccountVi
 
 
 def _may_ask_for(principal: Principal, account: AccountId, record: AccountView | None) -> None:
-    """Check access to an account before responding with "not found".
+    """Refuse a caller who may not read the account. Call this before reporting that one of its
+    payments was not found.
 
     An unauthorized principal must get the same response for used and unused ids. A nonexistent
     account has no used ids to hide.
@@ -441,8 +451,8 @@ def _may_ask_for(principal: Principal, account: AccountId, record: AccountView |
 
 
 def _is_own(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
-    """Return whether the account is listed in the principal's token or, if the token is not bound
-    to accounts, belongs to its participant.
+    """Return whether the account belongs to the caller. A customer owns the accounts listed in
+    their access token, and a bank owns all accounts that it hosts.
     """
     if principal.is_customer:
         return account in principal.accounts

@@ -61,7 +61,11 @@ class LocationView(Protocol):
 
 
 class BlockView(Protocol):
-    """A certified block. `certificate` is None if a later block certifies it."""
+    """A read-only view of a final block.
+
+    `certificate` is None if the block has no quorum certificate of its own and is covered by that
+    of a later block.
+    """
 
     @property
     def header(self) -> Header: ...
@@ -95,31 +99,36 @@ class Ledger(Protocol):
 
     def account(self, account: AccountId, /) -> AccountView | None: ...
     def proven(self, key: bytes, /) -> ProvenRecord:
-        """Return the state record at `key` with a proof against the block that certifies that
-        state.
+        """Return a record of the ledger state, with a Merkle proof against a certified block's
+        state root.
         """
         ...
 
     def absence(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Callable[[], AbsenceProof]:
-        """Return a function that builds the non-inclusion proof for a transaction digest.
+        """Return a function that builds a proof that a transaction was never included in the
+        ledger.
 
-        Raises `Refused(NOT_FOUND)` while the window that contains the deadline is still open. The
-        returned function is slow, and raises `Refused(ALREADY_ORDERED)` if the transaction was
-        ordered.
+        Raises `Refused(NOT_FOUND)` while the expiry window that contains the transaction's deadline
+        is still open. The returned function is slow, and raises `Refused(ALREADY_ORDERED)` if the
+        transaction was ordered.
         """
         ...
 
     def locate(self, account: bytes, payment_id: bytes, /) -> LocationView | None:
-        """Return the position of the authorized transaction that used this account and id, or
-        None.
+        """Return the ledger position of the transaction that used this payment id for this account,
+        or None.
+
+        Only a transaction signed with the account's keys can use one of its ids.
         """
         ...
 
     def check_known(self, valid_until_ms: int | None, /) -> None:
-        """Raise `Refused(BELOW_SNAPSHOT)` if a transaction with this deadline could be in a block
-        that this node no longer stores. Call this before reporting a transaction as not found.
+        """Check that this node stores enough history to report a transaction as not found.
+
+        Raises `Refused(BELOW_SNAPSHOT)` if a transaction with this deadline could be in a block
+        that this node no longer stores.
         """
         ...
 
@@ -132,8 +141,8 @@ class Ledger(Protocol):
 
     def receipt(self, height: int, index: int, /) -> Receipt: ...
     def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
-        """Return the encoded `Bundle` of receipts for the transactions at `indexes` in one
-        block.
+        """Return the receipts of several transactions in one block, encoded together as a
+        `Bundle`.
         """
         ...
 
@@ -238,8 +247,8 @@ class Submitter(Protocol):
 
     @property
     def has_room(self) -> bool:
-        """False while the node accepts no new transactions. Bulk requests are then refused without
-        being read.
+        """Whether the node has capacity for new transactions. While it has none, bulk submissions
+        are refused without being read.
         """
         ...
 

@@ -209,7 +209,7 @@ def _bulk(body: bytes) -> BulkRequest:
 async def _answers(
     request: web.Request, raws: Sequence[bytes], wait: Wait, timeout_ms: int, in_part: bool = False
 ) -> tuple[Answer, ...]:
-    """Submit transactions, update the metrics and return one result for each of `raws`.
+    """Submit transactions, update the metrics and return one result per transaction.
 
     With `in_part`, submit only as many as the rate limit allows. Raises `Refused` if the request
     exceeds the per-request limit, or if there was no capacity and none of the transactions is
@@ -246,8 +246,10 @@ async def _submitted(
     timeout_ms: int,
     in_part: bool,
 ) -> tuple[Answer, ...]:
-    """Apply the rate limits and submit `raws` to the core, or only the allowed prefix if `in_part`
-    is set. Raises `Refused` if a limit is exceeded or too many submissions are waiting.
+    """Apply the caller's rate limits, submit the transactions to the node and return their results.
+
+    If `in_part` is True, only as many transactions as the limits allow are submitted, from the
+    start of the list. Raises `Refused` if a limit is exceeded or too many submissions are waiting.
     """
     submitter = present(parts.submitter, "the submit route has no submitter")
     quotas, who, bank = parts.quotas, principal.name, principal.participant
@@ -269,8 +271,8 @@ async def _submitted(
 
 
 def _without_receipt(answer: Answer) -> Answer:
-    """Report a final transaction as "received" when its receipt does not fit in the response. That
-    is still true, and the client gets the receipt by asking again.
+    """Downgrade a result from "final" to "received", for use when its receipt does not fit in the
+    response. The client can fetch the receipt with another request.
     """
     return Answer("received", answer.body_id) if answer.state == "final" else answer
 
@@ -352,8 +354,10 @@ def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str 
 
 
 async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Response:
-    """Build the msgpack response: [[state, body id, reason number, height, index], ...] and one
-    receipt bundle per block.
+    """Build the msgpack response to a bulk submission: one result per transaction, followed by the
+    receipts grouped by block.
+
+    Each result is [state, body id, reason number, height, index].
     """
     reader, turns = request.app[PARTS].node.reader, request.app[TURNS]
     is_customer = request[PRINCIPAL].is_customer

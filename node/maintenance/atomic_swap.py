@@ -84,8 +84,10 @@ class StagingFolder:
         return folder.path / kept if folder.has(kept) else None
 
     def drop(self) -> None:
-        """Delete the staging folder. The `ready` file is deleted last, so that a swap in progress
-        still completes after a crash.
+        """Delete the staging folder.
+
+        The marker file `ready` is deleted last, so that an interrupted ledger swap still completes
+        after a crash.
         """
         if not self._folder.has(self._name):
             return

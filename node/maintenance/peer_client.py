@@ -151,8 +151,9 @@ class CatchUpClient:
 
 
 class PeerBlocks:
-    """Requests blocks from the validators in rotation. Its `ask` method implements
-    `rebuild.AskPeers`.
+    """Requests blocks from the validators in rotation, for rebuilding a damaged ledger.
+
+    Its `ask` method implements `rebuild.AskPeers`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:

@@ -34,7 +34,9 @@ class FileCheckpointSigner:
         """
 
     def sign(self, message: bytes) -> bytes:
-        """Sign `message` and return the 96-byte signature. Raises `InvariantError` after `seal`."""
+        """Sign `message` and return the 96-byte signature. Raises `InvariantError` if the signer
+        has been disabled.
+        """
         if self._key is None:
             raise InvariantError("a halted node was asked to sign a checkpoint")
         return self._key.sign(message)

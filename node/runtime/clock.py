@@ -29,7 +29,7 @@ class Clock(Protocol):
 
     @property
     def ahead_ms(self) -> int:
-        """Wall-clock time minus `steady_ms()`."""
+        """How far the wall clock is ahead of the monotonic clock, in milliseconds."""
         ...
 
     def __call__(self) -> int:
@@ -75,7 +75,8 @@ class WallClock:
         return (self._base_ns + steady_ns) // 1_000_000
 
     def _compare(self, steady_ns: int) -> None:
-        """Adopt a change to the system clock once it has lasted `HOLD_MS`.
+        """Detect a jump in the system clock, and apply it to the reported time once it has
+        persisted for `HOLD_MS`.
 
         The smallest offset seen in that period is used, so one bad reading during a small
         correction is harmless.

@@ -20,7 +20,7 @@ class ConfigReloader:
     """Background service that handles configuration reload requests while the node runs."""
 
     def __init__(self, prepare: Callable[[], Callable[[], dict[str, object]]]) -> None:
-        """Create the service.
+        """Create the service that reloads the configuration.
 
         `prepare` reads and validates the configuration on a worker thread. It returns a function
         that applies the configuration on the event loop and returns the changes. Both raise

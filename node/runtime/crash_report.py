@@ -30,8 +30,9 @@ RESERVE_BYTES: Final = 64 * 1024
 
 
 def reserve_space(folder: Path) -> None:
-    """Reserve space in `folder`, so that a short bundle can be written there even when the disk is full. Raises
-    `OSError` if that much space is not free."""
+    """Preallocate a file, so that a short crash report can be written even when the disk is full.
+    Raises `OSError` if there is not enough free space.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = folder / RESERVE
     if path.exists() and path.stat().st_size == RESERVE_BYTES:

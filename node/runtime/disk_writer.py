@@ -1,12 +1,14 @@
-"""The writer thread, which persists the core's batches (database first, then the double-sign guard
-record) and reports their completion in order.
+"""The thread that writes the node's state changes to disk in batches and reports, in order, when
+each batch is durable.
 
-It uses group commit: all queued batches go into one synced write, so a slow disk produces larger
-writes instead of a longer queue. The double-sign guard file is synced shortly afterwards. This is
-safe because the durable batch contains the same record, and startup uses the newer of the two.
+It writes the database first, then the double-sign guard record. It uses group commit: all queued
+batches go into one synced write, so a slow disk produces larger writes instead of a longer queue.
+The double-sign guard file is synced shortly afterwards. This is safe because the durable batch
+contains the same record, and startup uses the newer of the two.
 
 Any error stops the writer. A failed fsync is never retried, because the kernel may drop the pages
-and report success on the next call. `event_loop` sends the messages that were waiting for each batch.
+and report success on the next call. `event_loop` sends the messages that were waiting for each
+batch.
 """
 
 import asyncio
@@ -60,7 +62,9 @@ class DurableGuard(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class GroupCommit:
-    """The result of one group commit: the tokens that identify its batches, and its duration."""
+    """The result of one group commit: the ids of the write batches that became durable, and how
+    long the write took.
+    """
 
     tokens: tuple[int, ...]
     sync_seconds: float
@@ -72,8 +76,10 @@ class BatchWriter(Protocol):
     def start(
         self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
-        """Start the writer. `on_written` is called on the event loop with batch tokens in
-        `hand_over` order. No callbacks follow `on_error`.
+        """Start the disk writer, with callbacks for completed writes and for errors.
+
+        `on_written` is called on the event loop with the batches' ids (`tokens`), in the order in
+        which the batches were queued. No callbacks follow `on_error`.
         """
         ...
 
@@ -85,8 +91,9 @@ class BatchWriter(Protocol):
 
 
 class DiskWriter:
-    """Implementation of `BatchWriter` with a dedicated thread. Call `hand_over` only on the event
-    loop thread.
+    """Writes batches to disk on a dedicated thread.
+
+    Implements `BatchWriter`. Call `hand_over` only on the event loop thread.
     """
 
     def __init__(
@@ -96,8 +103,10 @@ class DiskWriter:
         guard_sync_s: float = GUARD_SYNC_SECONDS,
         health: DiskHealth | None = None,
     ) -> None:
-        """Create the writer. `guard` is None for an observer, which does not sign. `health` is
-        notified of each write.
+        """Create the disk writer.
+
+        `guard` is the double-sign guard file, or None for an observer, which does not sign.
+        `health` is notified of each write.
         """
         self._store = store
         self._guard = guard
@@ -122,10 +131,11 @@ class DiskWriter:
         self._thread.start()
 
     def hand_over(self, batch: DiskBatch) -> None:
-        """Queue a staged batch for writing.
+        """Queue a batch of database changes for the writer thread.
 
-        The batch reaches the writer thread only after the event loop has sent this iteration's
-        frames. Otherwise the thread would hold the GIL and delay messages to peers.
+        The batch must already be staged in the store. It reaches the writer thread only after the
+        event loop has sent this iteration's frames. Otherwise the thread would hold the GIL and
+        delay messages to peers.
         """
         self._marks[batch.token] = self._store.mark
         asyncio.get_running_loop().call_soon(self._waiting.put, batch)
@@ -196,8 +206,10 @@ class DiskWriter:
 
     @contextlib.contextmanager
     def _timed(self) -> Iterator[None]:
-        """Report the start and end of a write to `health`. A failed write is never marked as ended,
-        so the halting node's last report points to the disk.
+        """Report the start and end of a write to the disk health monitor.
+
+        A failed write is never marked as ended, so the halting node's last report points to the
+        disk.
         """
         if self._health is not None:
             self._health.begin()
@@ -221,8 +233,8 @@ class DiskWriter:
                 self._guard_due_s = time.monotonic() + self._guard_sync_s
 
     def _durable(self, written: GroupCommit) -> None:
-        """Release the staged copies of durable batches, then report their tokens. Runs on the event
-        loop.
+        """Drop the in-memory copies of batches that are now on disk, then notify the caller that
+        they are durable. Runs on the event loop.
         """
         for token in written.tokens:
             self._store.release(self._marks.pop(token))

@@ -1,5 +1,5 @@
-"""The event loop around `Replica.handle`: handle an event, persist its batch, then send the
-messages that were waiting for the write.
+"""The node's main loop. It passes each event to the I/O-free node logic (`Replica.handle`), writes
+the resulting changes to disk, and then sends the messages that depend on them.
 
 A message that commits the node is never sent before the state it depends on is durable. A step's
 `after_persist` messages wait for its own batch or, if it has none, for all earlier batches. Any
@@ -7,7 +7,7 @@ failure in a step (a broken invariant, a disk error or an unexpected exception) 
 disables the signer, writes the diagnostic bundle and exits.
 
 `node.core` decides what to send, `network.transport` owns the sockets, and `disk_writer` and
-`verifiers` own the threads.
+`signature_workers` own the threads.
 """
 
 import asyncio
@@ -96,7 +96,7 @@ _log = structlog.get_logger("driver")
 
 
 class Status(Protocol):
-    """The fields of a `NodeStatus` that the driver itself reads."""
+    """The fields of the node's status that the event loop needs."""
 
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
@@ -136,8 +136,9 @@ class Network(Protocol):
     """The interface for sending to peer nodes."""
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
-        """Queue a frame for peer `to`, or for all other validators if `to` is None. A frame with
-        `promise` set is never dropped silently.
+        """Queue a message for one peer, or for all other validators if `to` is None.
+
+        If `promise` is True, the message is never dropped silently.
         """
         ...
 
@@ -212,8 +213,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     # Public interface
 
     async def start(self) -> None:
-        """Start the disk writer and signature checks, and send the first `Tick`. The replica
-        schedules the later ticks.
+        """Start the disk writer and the signature checks, and deliver the first timer tick to the
+        replica. The replica schedules the later ticks itself.
         """
         self._running = True
         self._writer.start(self._on_written, self._fail)
@@ -240,7 +241,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._step(PeerDown(peer))
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        """Pass a peer's frame directly to the core, without a task or queue."""
+        """Handle a message from a peer immediately, without creating a task or queueing it."""
         self._step(PeerFrame(peer, frame))
 
     async def submit(
@@ -275,7 +276,10 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             del self._submissions[token]
 
     def forget(self, pairs: Pairs, read_at: int) -> None:
-        """Ask the core to replace old rows with their pruned versions. See `events.Forget`."""
+        """Ask the replica to prune old ledger rows as part of its next database write.
+
+        See `events.Forget` for the arguments.
+        """
         self._step(Forget(pairs, read_at))
 
     @property
@@ -301,8 +305,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         return status
 
     def rebind_logger(self) -> None:
-        """Rebind the trace logger after a change of log level. The logger is cached because a lazy
-        logger would be rebuilt for every trace event.
+        """Refresh the cached trace logger after the log level has changed.
+
+        The logger is cached because a lazy logger would be rebuilt for every trace event.
         """
         self._story = _log.bind()
 
@@ -316,14 +321,15 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     @property
     def checks_waiting(self) -> int:
-        """Number of queued signature check requests. The core's limit on admitted transactions also
-        limits this queue.
+        """Number of queued signature check requests.
+
+        The queue is bounded, because the core limits the number of transactions that it admits.
         """
         return self._checks.qsize()
 
     @property
     def batches_pending(self) -> int:
-        """Number of batches that are not yet durable."""
+        """Number of database write batches that are not yet durable."""
         return len(self._pending)
 
     # Event handling
@@ -363,8 +369,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._writer.hand_over(batch)
 
     def _on_written(self, written: GroupCommit) -> None:
-        """Handle a completed write: send each batch's held messages in order, and notify the
-        core.
+        """Handle a completed disk write: send the messages that were waiting for it, in order, and
+        notify the replica.
         """
         self._telemetry.on_written(written)
         for token in written.tokens:

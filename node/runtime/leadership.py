@@ -50,8 +50,11 @@ class Leadership:
         tokens: Iterator[int],
         why_not: Callable[[], str | None],
     ) -> None:
-        """Connect to the driver. `step` sends an event to the core, `leads` reports whether this
-        validator is the leader, and `why_not` returns why the node is not running, or None.
+        """Create the handler for quorum reads and leadership transfer from callbacks into the
+        node's event loop.
+
+        `step` sends an event to the core, `leads` reports whether this validator is the leader, and
+        `why_not` returns why the node is not running, or None.
         """
         self._step = step
         self._leads = leads
@@ -86,8 +89,9 @@ class Leadership:
                 self._step(ClientGone(token))
 
     def readable(self, token: int) -> None:
-        """Resume the quorum read identified by `token`, if it is still waiting. Called when the
-        core confirms the read.
+        """Resume a waiting read, because a quorum has confirmed that this node is up to date.
+
+        `token` identifies the read. Does nothing if the read is no longer waiting.
         """
         reading = self._reads.get(token)
         if reading is not None and not reading.done():

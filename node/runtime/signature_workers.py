@@ -38,7 +38,9 @@ WORKERS_MAX = 64
 
 
 class Checker(Protocol):
-    """The interface of `node.core.mempool.admission.BodyChecker`, which is pure and may be called from
+    """Interface for validating encoded transactions and their signatures.
+
+    Implemented by `node.core.mempool.admission.BodyChecker`, which is pure and may be called from
     any thread, one at a time.
     """
 
@@ -200,8 +202,8 @@ def _check_slice(
 
 
 def _sample(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
-    """Re-verify the signatures of a few valid transactions, and return the signature count and CPU
-    time in ns.
+    """Measure the cost of signature verification by re-verifying a few valid transactions. Return
+    the number of signatures and the CPU time in nanoseconds.
 
     The whole sample is timed at once, because reading the clock for each signature would distort
     the result.

@@ -36,7 +36,9 @@ class FileVoteSigner:
         """The 32-byte public key, as listed in the genesis document."""
 
     def sign(self, message: bytes) -> bytes:
-        """Sign `message` and return the 64-byte signature. Raises `InvariantError` after `seal`."""
+        """Sign `message` and return the 64-byte signature. Raises `InvariantError` if the signer
+        has been disabled.
+        """
         if self._key is None:
             raise InvariantError("a halted node was asked to sign")
         return self._key.sign(message)

@@ -34,8 +34,9 @@ DELETED_KEYS_MIN: Final = 1_000_000
 
 
 class NameFilter:
-    """Bloom filter over the keys of one table. Call `lacking` on any thread and all other methods
-    on the writer thread.
+    """Bloom filter over the keys of one database table.
+
+    Call `lacking` on any thread and all other methods on the writer thread.
     """
 
     __slots__ = ("_added", "_bits", "_coming", "_cursor", "_deleted", "table")
@@ -57,15 +58,16 @@ class NameFilter:
         self._added = self._deleted = 0
 
     def lacking(self, names: Collection[bytes]) -> set[bytes]:
-        """Return the keys that certainly have no durable row. The remaining keys may or may not
-        have one.
+        """Return the given keys that are definitely not in the database. The other keys may or may
+        not be there.
         """
         bits = self._bits
         return set() if bits is None else unmarked(names, bits)
 
     def add(self, names: Collection[bytes]) -> None:
-        """Add the keys of rows that are about to be written. Call this before the overlay releases
-        those rows.
+        """Add the keys of rows that are about to be written to the filter.
+
+        Call this before the rows are dropped from the in-memory write buffer (`write_overlay`).
         """
         for bits in (self._bits, self._coming):
             if bits is not None:
@@ -79,20 +81,25 @@ class NameFilter:
         self._deleted += rows
 
     def renew(self) -> None:
-        """Start rebuilding the filter if half of the keys have been deleted. Call this only between
-        writes, when every key is either durable or yet to be added.
+        """Start rebuilding the filter if half of its keys have been deleted.
+
+        Call this only between writes, when every key is either durable or yet to be added.
         """
         if self._cursor is None and self._deleted >= max(DELETED_KEYS_MIN, self._added // 2):
             self._begin()
 
     @property
     def cursor(self) -> bytes | None:
-        """The key after which loading continues, or None when all existing keys are loaded."""
+        """The last database key that was loaded into the filter, or None once all existing keys are
+        loaded.
+        """
         return self._cursor
 
     def read_on(self, names: Iterator[bytes]) -> None:
-        """Load the next batch of existing keys, given in ascending order from the cursor. A short
-        batch completes the new filter and activates it.
+        """Load the next batch of existing database keys into the filter, and activate the filter
+        once no keys remain.
+
+        `names` yields the keys after `cursor`, in ascending order.
         """
         most = NAMES_PER_WRITE_MAX if self._bits is None else RENEWED_PER_WRITE
         found = list(islice(names, most))

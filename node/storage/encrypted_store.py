@@ -6,7 +6,8 @@ has no extra cost. After a key rotation, each of the node's writes also re-encry
 of rows in the same atomic batch, so no second writer or lock is needed. A crash leaves a readable
 mix of rows under old and new keys, and the next start skips the rows that are done.
 
-See `keyring` for keys, `row_encryption` for the ciphers and `resident` for the in-memory table.
+See `keyring` for keys, `row_encryption` for the ciphers and `resident_table` for the in-memory
+table.
 """
 
 import threading
@@ -59,8 +60,10 @@ class BackingStore(Protocol):
 
 
 class SealedStore:
-    """A store that encrypts every row. Call `stage`, `release` and all reads on the event loop
-    thread, `write` on the writer thread, and `rekey` on any thread.
+    """A key-value store that encrypts every row before writing it to the database.
+
+    Call `stage`, `release` and all reads on the event loop thread, `write` on the writer thread,
+    and `rekey` on any thread.
     """
 
     def __init__(
@@ -72,8 +75,9 @@ class SealedStore:
         *,
         resident: bytes | None = None,
     ) -> None:
-        """Wrap the database `below`, which is closed with this store. See
-        `row_encryption.RowKeyHasher` for `height_tables`. `resident` is the prefix of the table
+        """Add encryption on top of an open database. Closing this store also closes that database.
+
+        See `row_encryption.RowKeyHasher` for `height_tables`. `resident` is the prefix of the table
         held in memory.
         """
         self._below = below
@@ -119,8 +123,10 @@ class SealedStore:
         return opened
 
     def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        """Return the keys that are certainly absent (`Store.lacking`). For the in-memory table, use
-        `found` instead.
+        """Return the given keys that are definitely not in the store, according to its Bloom
+        filter.
+
+        Implements `Store.lacking`. For the in-memory table, use `found` instead.
         """
         hidden = self._names.opaque_all(keys)
         absent = self._below.lacking(hidden)
@@ -130,16 +136,18 @@ class SealedStore:
         return self._overlay.without({name for name, opaque in pairs if opaque in absent})
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
-        """Bulk-read rows from the in-memory table (`Store.found`), omitting keys that have a newer
-        staged value.
+        """Look up several keys at once in the table that is held in memory (the accounts), and
+        return the rows found.
+
+        Implements `Store.found`. Keys with a newer value that is not yet on disk are omitted.
         """
         if not keys or next(iter(keys))[:1] != self._letter:
             return {}
         return (self._table or self._resident()).found(self._overlay.without(keys))
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield each current pair whose key starts with `prefix` exactly once. Tables keyed by
-        height are in ascending order; other tables are unordered.
+        """Yield each key that starts with `prefix` once, with its current value. Only tables keyed
+        by block height are returned in ascending order.
         """
         staged = self._overlay.under(prefix)
         pairs = self._durable(prefix)
@@ -176,7 +184,9 @@ class SealedStore:
 
     @property
     def mark(self) -> int:
-        """The mark to pass to `release` once everything staged so far is durable."""
+        """The sequence number of the newest write batch buffered in memory. Pass it to `release`
+        once that batch is on disk.
+        """
         return self._overlay.mark
 
     def write(self, batches: Sequence[Pairs]) -> None:
@@ -206,8 +216,8 @@ class SealedStore:
             self._ring.forget_below(retire_below)
 
     def release(self, mark: int) -> None:
-        """Discard staged writes up to `mark`, which are now durable, so that reads go to the
-        database.
+        """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
+        Later reads of their keys go to the database.
         """
         self._overlay.release(mark)
 
@@ -319,8 +329,10 @@ class SealedStore:
 def _overlaid(
     below: Iterator[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge two unordered sources, yielding each key once. Values in `above` take precedence, and
-    None there deletes the pair.
+    """Yield stored key-value pairs with pending changes applied, each key once and in no particular
+    order.
+
+    `above` holds the changes to `below`. A value of None deletes the key.
     """
     for key, value in below:
         if key not in above:

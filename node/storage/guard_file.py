@@ -37,7 +37,7 @@ class GuardFile:
 
     def __init__(self, path: Path) -> None:
         """Open an existing double-sign guard file. Raises `OperationalError` if it is missing,
-        locked by another process, or has no valid slot.
+        corrupt or locked by another process.
         """
         self._path = path
         self._unsynced = False
@@ -141,8 +141,8 @@ class GuardFile:
             self._file = -1
 
     def _newest(self) -> tuple[int, bytes | None]:
-        """Return the sequence number and record of the newest valid slot, or (0, None) if the file
-        was never written.
+        """Read the latest valid record from the double-sign guard file, and return its sequence
+        number and contents. Returns (0, None) if no record was ever written.
         """
         data = _read_all(self._file, 2 * SLOT_BYTES)
         if len(data) != 2 * SLOT_BYTES:
@@ -160,8 +160,10 @@ class GuardFile:
 
 
 def newest_slot(data: bytes) -> tuple[int, bytes | None] | None:
-    """Return the sequence number and record of the newest valid slot. Returns (0, None) if no write
-    ever completed, and None if the file is corrupt.
+    """Return the sequence number and contents of the latest valid record in a double-sign guard
+    file.
+
+    Returns (0, None) if no write ever completed, and None if the file is corrupt.
     """
     slots = [_parse(data[:SLOT_BYTES], 0), _parse(data[SLOT_BYTES:], 1)]
     whole = [slot for slot in slots if slot is not None]
@@ -172,16 +174,20 @@ def newest_slot(data: bytes) -> tuple[int, bytes | None] | None:
 
 
 def slot_of(sequence: int, record: bytes) -> bytes:
-    """Encode a record for a slot. The result is not padded, so bytes of an older record may follow
-    it in the file.
+    """Encode a double-sign guard record with its sequence number and checksum, for one of the
+    file's two slots.
+
+    The result is not padded, so bytes of an older record may follow it in the file.
     """
     digest = sha256(_NUMBERS.pack(sequence, len(record)) + record).digest()
     return _HEAD.pack(_MAGIC, sequence, len(record), digest) + record
 
 
 def _parse(slot: bytes, place: int) -> tuple[int, bytes] | None:
-    """Return a slot's sequence number and record, or None if the slot is corrupt or its sequence
-    number belongs in the other slot.
+    """Decode one of the file's two record slots into (sequence number, record). Returns None if the
+    slot is invalid.
+
+    Even sequence numbers are valid only in slot 0, and odd ones only in slot 1.
     """
     magic, sequence, length, digest = _HEAD.unpack_from(slot)
     if magic != _MAGIC or length > RECORD_BYTES_MAX or sequence % 2 != place:

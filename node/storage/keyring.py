@@ -98,7 +98,7 @@ class Keyring:
     def __init__(
         self, folder: Path, key_encryption: KeyEncryption, ring: _Ring, sequence: int
     ) -> None:
-        """Call `create` or `open` instead."""
+        """Internal constructor. Use `Keyring.create` or `Keyring.open` to get a keyring."""
         self._folder = folder
         self._key_encryption = key_encryption
         self._ring = ring
@@ -237,8 +237,9 @@ def head_of(folder: Path) -> KeyringHeader:
 
 
 def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, KeyEncryption, int]:
-    """Return the newest keyring that a candidate key decrypts, that key, and the highest sequence
-    number of any copy.
+    """Decrypt the newest copy of the keyring that one of the candidate keys can open.
+
+    Returns the keyring, the key that decrypted it, and the highest sequence number of any copy.
     """
     files = _files(folder)
     for file in sorted(files, key=lambda file: file.head.sequence, reverse=True):

@@ -54,8 +54,10 @@ _UNKNOWN = object()
 
 
 class LevelStore:
-    """The node's LevelDB database. Call `stage`, `release` and all reads on the event loop thread,
-    and `write` on the writer thread.
+    """The node's LevelDB database.
+
+    Call `stage`, `release` and all reads on the event loop thread, and `write` on the writer
+    thread.
     """
 
     def __init__(
@@ -67,12 +69,13 @@ class LevelStore:
         held: FolderLock | None = None,
         mostly_absent: bytes = b"",
     ) -> None:
-        """Open or create `folder`/ledger, and lock the folder unless the caller passes its lock as
-        `held`.
+        """Open or create the database in the `ledger` subfolder of the data folder, and lock the
+        data folder.
 
-        `mostly_absent` is the prefix of a table in which most lookups miss; `lacking` answers for
-        that table from an in-memory Bloom filter. Raises `OperationalError` if the folder is in
-        use, the database is damaged, or it does not exist and `create` is False.
+        A caller that already holds the lock passes it as `held`. `mostly_absent` is the prefix of a
+        table in which most lookups miss; `lacking` answers for that table from an in-memory Bloom
+        filter. Raises `OperationalError` if the folder is in use, the database is damaged, or it
+        does not exist and `create` is False.
         """
         path = folder / "ledger"
         if not create and not path.is_dir():
@@ -118,14 +121,19 @@ class LevelStore:
         return None if row is None else self._files.whole(key, row)
 
     def lacking(self, keys: Collection[bytes]) -> set[bytes]:
-        """Return the keys that are certainly absent (`Store.lacking`). They must belong to the
-        `mostly_absent` table. Returns an empty set if no such table is configured.
+        """Return the given keys that are definitely not in the database, according to its in-memory
+        Bloom filter.
+
+        Implements `Store.lacking`. The keys must belong to the table that was passed to the
+        constructor as `mostly_absent`. Returns an empty set if no such table is configured.
         """
         return set() if self._filter is None else self._overlay.without(self._filter.lacking(keys))
 
     def found(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
-        """Return an empty result for `Store.found`, because bulk reads from LevelDB are no faster
-        than single reads.
+        """Skip the optional bulk lookup and return no rows, so that the caller reads each key
+        individually. In LevelDB, bulk reads are no faster.
+
+        Implements `Store.found`.
         """
         return {}
 
@@ -149,7 +157,9 @@ class LevelStore:
 
     @property
     def mark(self) -> int:
-        """The mark to pass to `release` once everything staged so far is durable."""
+        """The sequence number of the newest write batch buffered in memory. Pass it to `release`
+        once that batch is on disk.
+        """
         return self._overlay.mark
 
     def write(self, batches: Sequence[Pairs]) -> None:
@@ -173,8 +183,10 @@ class LevelStore:
             raise OperationalError(f"the database cannot write: {_error_text(error)}") from error
 
     def _note(self, names: NameFilter, pairs: Pairs) -> None:
-        """Update the Bloom filter with the keys that this write adds and deletes, and load a few
-        more existing keys into it. Must run before the overlay releases the rows.
+        """Update the Bloom filter with the keys that a write adds and deletes. While the filter is
+        being built, also load some existing keys into it.
+
+        Must run before the rows are dropped from the in-memory write buffer (`write_overlay`).
         """
         names.renew()
         table = names.table
@@ -188,8 +200,8 @@ class LevelStore:
             names.read_on(takewhile(lambda name: name[:1] == table, old))
 
     def release(self, mark: int) -> None:
-        """Discard staged writes up to `mark`, which are now durable, so that reads go to the
-        database.
+        """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
+        Later reads of their keys go to the database.
         """
         self._overlay.release(mark)
 
@@ -272,8 +284,10 @@ class LevelStore:
 
 
 def has_rows(path: Path) -> bool:
-    """Return whether the folder contains LevelDB tables or logs. If only the CURRENT file were
-    missing, LevelDB would create an empty database and delete the existing tables.
+    """Return whether the folder contains LevelDB table or log files.
+
+    A new database must not be created in such a folder. If only the CURRENT file were missing,
+    LevelDB would create an empty database and delete the existing tables.
     """
     return path.is_dir() and any(each.suffix in (".ldb", ".log") for each in path.iterdir())
 

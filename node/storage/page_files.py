@@ -1,11 +1,12 @@
-"""Stores large pages of the accounts table in separate files next to the database.
+"""Stores large pages of the accounts table in their own files instead of in LevelDB, to avoid the
+cost of compaction. The table is split into 256 pages by account id.
 
 LevelDB's compaction would write a short-lived 500 kB page five times. Instead, each large page
 alternates between two files. The new file is synced first, and the database batch then stores a
 short pointer to it. Until that batch is durable, the other file remains current.
 
-The files need no checksums. Their contents are encrypted (`row_encryption`), so a modified, truncated or
-swapped file fails to decrypt.
+The files need no checksums. Their contents are encrypted (`row_encryption`), so a modified,
+truncated or swapped file fails to decrypt.
 """
 
 import os
@@ -31,18 +32,25 @@ row is longer than this.
 
 
 class RowFiles:
-    """The page files of one database. Call `put` on the writer thread and `whole` on any thread."""
+    """The files that hold large pages of the accounts table outside LevelDB.
+
+    Call `put` on the writer thread and `whole` on any thread.
+    """
 
     def __init__(self, folder: Path, row: Callable[[bytes], bytes | None]) -> None:
-        """Use page files in `folder`, the database's own folder, so that they are moved and copied
-        with it. `row` reads a key from the database.
+        """Keep the page files in the database's own folder, so that they are moved and copied with
+        the database.
+
+        `row` is a function that reads a key from the database.
         """
         sync_folder(folder)  # an earlier process may have been killed before syncing
         self._folder = folder
         self._row = row
 
     def put(self, pairs: Pairs) -> Pairs:
-        """Write large pages durably to files, and return the batch with pointers in their place.
+        """Write the large account pages of a write batch durably to their own files. Return the
+        batch with each such page replaced by a pointer to its file.
+
         Raises `OSError` if the disk is full or fails.
         """
         large = {
@@ -71,7 +79,9 @@ class RowFiles:
         return _PLACE.pack(1 - taken, len(row))
 
     def whole(self, key: bytes, row: bytes) -> bytes:
-        """Return the page from its file if `row` refers to one, else `row` itself."""
+        """Resolve a database value: if it is a pointer to a page file, return the file's contents.
+        Otherwise return the value unchanged.
+        """
         if not _is_page_pointer(key, row):
             return row
         which, size = _PLACE.unpack(row)
@@ -82,7 +92,9 @@ class RowFiles:
             raise OperationalError(f"cannot read a page of the accounts table: {error}") from error
 
     def _path(self, key: bytes, which: int) -> Path:
-        """Return the path of one of a page's two files. LevelDB ignores files with these names."""
+        """Return the path of one of the two files that a page is written to alternately. LevelDB
+        ignores files with these names.
+        """
         return self._folder / f"page-{key.hex()}-{which}"
 
 

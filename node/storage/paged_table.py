@@ -1,9 +1,9 @@
-"""In-memory layout of a table: 256 pages indexed by the first byte of the row key, each split into
-buckets ("parts") by the next bits.
+"""A compact in-memory hash table for database rows. The first byte of a key selects one of 256
+pages, and the next bits select a bucket within that page.
 
-An entry is a 20-byte key, a 4-byte length and the row. A bucket is a concatenation of entries.
-Lookups parse a bucket entry by entry and never use substring search, because an account holder
-controls some bytes of their row and could embed a fake key there.
+The code calls a bucket a "part". An entry is a 20-byte key, a 4-byte length and the row. A bucket
+is a concatenation of entries. Lookups parse a bucket entry by entry and never use substring search,
+because an account holder controls some bytes of their row and could embed a fake key there.
 
 `_entries.c` is an optional accelerator (PEP 399). `resident_table` handles the on-disk format.
 """
@@ -27,8 +27,10 @@ _PART_SHIFT: Final = 16 - (PARTS - 1).bit_length()
 
 
 def entry_of(name: bytes, row: bytes | None) -> bytes:
-    """Encode a key of `NAME_BYTES` bytes and its row as an entry. A `row` of None encodes a
+    """Encode a key and its value as one table entry: key, length, value. A value of None encodes a
     deletion.
+
+    The key must be `NAME_BYTES` bytes long.
     """
     return name + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
 
@@ -104,8 +106,8 @@ else:
 
 
 def _place(part: bytes, name: bytes) -> tuple[int, int]:
-    """Return the start and end offsets of the entry for `name`. Both equal the bucket's length if
-    the key is absent.
+    """Find a key in a hash bucket and return the start and end offsets of its entry. Both equal the
+    bucket's length if the key is absent.
     """
     at, size = 0, len(part)
     while at < size:

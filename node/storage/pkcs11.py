@@ -49,8 +49,10 @@ class TokenKey:
         source: str,
         again: Callable[[], tuple[Any, Any]] | None = None,
     ) -> None:
-        """Wrap an open session and key. `again` reconnects and returns a new pair; without it,
-        calls fail once the session ends.
+        """Use a key in an open PKCS#11 session.
+
+        `again` is a function that reconnects and returns a new session and key. Without it, calls
+        fail once the session ends.
         """
         self._session = session
         self._key = key
@@ -164,8 +166,8 @@ class TokenKey:
 
 @contextmanager
 def _destroyed(made: Any) -> Iterator[Any]:
-    """Yield a session object and destroy it afterwards. Errors are ignored, because an object
-    disappears when its session ends.
+    """Yield a temporary PKCS#11 object and destroy it afterwards. Errors in destroying it are
+    ignored, because it disappears when the session ends.
     """
     import pkcs11
 

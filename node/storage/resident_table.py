@@ -1,4 +1,5 @@
-"""In-memory accounts table, persisted as a journal plus pages.
+"""Keeps the whole accounts table in memory. On disk, it is stored as a journal of changes plus a
+snapshot that is rewritten one page at a time.
 
 With a million accounts, nearly every payment changes two rows at random positions, and LevelDB's
 compaction would rewrite the whole table every 20,000 payments. Instead, each write appends one
@@ -131,8 +132,11 @@ class ResidentTable:
                 yield self.table + name, row
 
     def write(self, pairs: Pairs) -> Pairs:
-        """Apply a batch to the in-memory table and return the batch to write to disk. This table's
-        rows are replaced by one journal row and any pages that are due.
+        """Apply a write batch to the in-memory table, and return the batch that must be written to
+        disk.
+
+        In the returned batch, this table's rows are replaced by one journal row and any snapshot
+        pages that are due to be rewritten.
         """
         ours = [name for name in pairs if self.holds(name)]
         if not ours:
@@ -151,7 +155,9 @@ class ResidentTable:
         return below
 
     def _write_page(self, below: dict[bytes, bytes | None]) -> None:
-        """Add the next page to a batch, and delete the journal rows that all pages now include."""
+        """Add the next page of the table's on-disk snapshot to a write batch, and delete the
+        journal entries that the snapshot now covers.
+        """
         number, page = self._next, b"".join(self._pages[self._next])
         below[PAGE + bytes([number])] = self._number.to_bytes(8, "big") + page
         self._included[number] = self._number
@@ -167,7 +173,9 @@ class ResidentTable:
         self._first = oldest
 
     def _turn_to(self, number: int) -> None:
-        """Select the next page to write, and compute how much the journal must grow first."""
+        """Select the page of the on-disk snapshot to rewrite next, and compute how many bytes of
+        changes must be journaled before that happens.
+        """
         self._next = number
         self._next_cost_bytes = max(PAGE_COST_BYTES_MIN, sum(map(len, self._pages[number])))
 

@@ -21,8 +21,11 @@ HEIGHT_NAME_BYTES: Final = 9
 
 
 def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) -> list[bytes]:
-    """Apply `row_encryption.RowKeyHasher.opaque` to each key. `height_tables` is the concatenated
-    prefixes of the tables keyed by height.
+    """Replace each row key with its table prefix and a keyed hash, so that the database does not
+    reveal it. Keys that are block heights stay unchanged.
+
+    This is the bulk form of `row_encryption.RowKeyHasher.opaque`. `height_tables` is the
+    concatenated prefixes of the tables keyed by height.
     """
     keyed = blake2b(key=name_key, digest_size=NAME_BYTES).copy
     hidden = []
@@ -47,8 +50,10 @@ def sealed_rows(
     counter: int,
     salt: bytes,
 ) -> dict[bytes, bytes | None]:
-    """Encrypt rows in the format described in `row_encryption` and return them by hashed key. The nonce
-    counter starts at `counter` and increases by one per row.
+    """Encrypt several rows with AES-GCM, and return a mapping from hashed row key to ciphertext.
+
+    The format is described in `row_encryption`. The nonce counter starts at `counter` and increases
+    by one per row.
     """
     encrypt, head = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
     batch: dict[bytes, bytes | None] = {}

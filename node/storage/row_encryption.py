@@ -47,8 +47,10 @@ class RowKeyHasher:
     """Deterministically maps the core's row keys to the hashed keys stored in the database."""
 
     def __init__(self, name_key: bytes, height_tables: frozenset[bytes]) -> None:
-        """Create the mapping. `height_tables` are the prefixes of tables keyed by 8-byte heights,
-        whose keys stay readable and sorted.
+        """Create a hasher for row keys from a secret key.
+
+        `height_tables` are the prefixes of tables keyed by 8-byte block heights. Their keys are not
+        hashed, so that they stay sorted.
         """
         self._key = name_key
         self._copy = blake2b(key=name_key, digest_size=NAME_BYTES).copy
@@ -56,8 +58,8 @@ class RowKeyHasher:
         self._letters = b"".join(sorted(height_tables))
 
     def opaque(self, name: bytes) -> bytes:
-        """Return the 17-byte database key for `name`: the table prefix plus a keyed hash. Height
-        keys are returned unchanged.
+        """Return the 17-byte key under which a row is stored on disk: its table prefix plus a keyed
+        hash of its plaintext key. Keys that are block heights are returned unchanged.
         """
         if len(name) == HEIGHT_NAME_BYTES and name[:1] in self._height_tables:
             return name
@@ -68,8 +70,10 @@ class RowKeyHasher:
         return opaque_names(names, self._key, self._letters)
 
     def hashed(self, name: bytes) -> bytes:
-        """Hash a key without checking whether it is a height key. Used by callers that scan all
-        rows.
+        """Return the table prefix plus a keyed hash of a row key, even if the key is a block
+        height, which is normally left unhashed.
+
+        Used by callers that scan all rows.
         """
         keyed = self._copy()
         keyed.update(name)

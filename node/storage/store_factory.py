@@ -118,8 +118,8 @@ def seal_plain(
 
 
 def _copy(folder: Path, key: KeyEncryption, told: Callable[[int], None]) -> int:
-    """Copy all rows into an encrypted database in `DRAFT`, verify the copy, and return the number
-    of rows.
+    """Copy all rows of the unencrypted database into a new encrypted one in a temporary subfolder.
+    Verify the copy and return the number of rows.
     """
     plain = LevelStore(folder)
     try:

@@ -121,7 +121,11 @@ def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
 
 
 def _rows_up_to(log: bytes, at: int) -> int:
-    """Return the first sequence number after the complete write at offset `at`."""
+    """Return the LevelDB sequence number that follows the write batch at the given offset in the
+    log.
+
+    The batch must be complete.
+    """
     first, count = Struct("<QI").unpack_from(log, at + _HEAD.size)
     return int(first + count)
 
@@ -223,8 +227,10 @@ def masked_crc(data: bytes) -> int:
 
 
 def _oldest_log(edits: bytes) -> int:
-    """Return the number of the oldest log not yet flushed to a table, which is the last log number
-    in the manifest's edits.
+    """Return the number of the oldest write-ahead log that LevelDB has not yet flushed to a table
+    file.
+
+    This is the last log number recorded in LevelDB's manifest.
     """
     number = 0
     for edit in _writes(edits):

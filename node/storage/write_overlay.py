@@ -38,11 +38,13 @@ class Overlay:
 
     @property
     def mark(self) -> int:
-        """The mark of the newest layer. Pass it to `release` once that layer is durable."""
+        """The sequence number of the newest buffered write batch. Pass it to `release` once that
+        batch is on disk.
+        """
         return self._mark
 
     def release(self, mark: int) -> None:
-        """Drop the layers up to `mark`, because they are durable."""
+        """Drop the buffered write batches up to sequence number `mark`, which are now on disk."""
         invariant(
             mark <= self._mark,
             "released a mark that was never staged",
@@ -87,8 +89,9 @@ class Overlay:
 def merged(
     below: Iterable[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge two sources of pairs in ascending key order. Values in `above` take precedence, and
-    None there deletes the pair.
+    """Yield sorted key-value pairs with pending changes applied, in ascending key order.
+
+    `above` holds the changes to `below`. A value of None deletes the key.
     """
     staged = iter(sorted(above.items()))
     waiting = next(staged, None)

@@ -27,11 +27,13 @@ class ScoreLimit(Struct, frozen=True, gc=False):
 
 
 def fraud_score(limit: ScoreLimit, score: int | None, people_decide: bool) -> Finding:
-    """Evaluate a payment's fraud score against rule R28.
+    """Compare a payment's fraud score with the configured threshold, and return whether to allow,
+    report or hold the payment.
 
-    The outcome is HOLD if the rule requires a review, REPORT if it only records a high score, and
-    ALLOW otherwise. The headroom is the distance to the threshold in basis points. If
-    `people_decide` is False, the amount is not eligible for review and HOLD becomes REPORT.
+    This is rule R28. The finding's outcome is HOLD if the rule requires a review, REPORT if it only
+    records a high score, and ALLOW otherwise. The headroom is the distance to the threshold in
+    basis points. If `people_decide` is False, the amount is not eligible for review and HOLD
+    becomes REPORT.
     """
     rule = limit.rule
     if score is None:

@@ -120,8 +120,9 @@ def fill(
     progress: Progress = silent,
     opens: Keys = (),
 ) -> None:
-    """Copy all rows of a backup into an empty store, verifying each file and decrypting it with one
-    of `opens`.
+    """Copy all rows of a backup into an empty database, verifying and decrypting each file.
+
+    `opens` are the decryption keys to try.
     """
     check_genesis(backup, manifest, genesis)
     done = 0

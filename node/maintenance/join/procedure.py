@@ -1,10 +1,10 @@
 """`node run --join` and `observer run --join`: create a new node's ledger from a snapshot served by
 the validators.
 
-The ledger is built in `data/join`, verified as by `ledger verify`, and moved into place (`aside`).
-An interrupted join resumes when run again. A validator whose double-sign guard has signed is
-refused, because it would have no record of its votes. `snapshot_download` downloads the snapshot and
-`snapshot_import` verifies it.
+The ledger is built in `data/join`, verified as by `ledger verify`, and moved into place
+(`atomic_swap`). An interrupted join resumes when run again. A validator that has already signed,
+according to its double-sign guard, is refused, because it would have no record of its votes.
+`snapshot_download` downloads the snapshot and `snapshot_import` verifies it.
 """
 
 from dataclasses import dataclass
@@ -49,7 +49,9 @@ async def join(
     check_vote: Verify = verify_vote,
     archive: Archive | None = None,
 ) -> Joined | None:
-    """Lock a data folder and run `join_in` on it. `keys` encrypt its databases and are empty for
+    """Lock a data folder and create its ledger from a snapshot downloaded from the validators.
+
+    See `join_in` for the result. `keys` encrypt the folder's databases and are empty for
     unencrypted storage.
     """
     with DataFolder(folder, keys) as held:
@@ -114,8 +116,8 @@ async def join_in(
 
 
 async def _filled(fetcher: SnapshotFetcher, aside: StagingFolder, archive: Archive | None) -> int:
-    """Download the snapshot and return its height. If there is an archive, also load the blocks'
-    transactions.
+    """Download the snapshot and return its height. If the node has a block archive, also fetch the
+    transactions of past blocks, which the snapshot omits.
 
     Damaged data from an earlier attempt is deleted.
     """

@@ -1,8 +1,9 @@
-"""Downloads a snapshot: block outlines from all validators in rotation, then the latest state from
-one of them.
+"""Downloads a ledger snapshot from the validators. It first fetches the block history, without
+transactions, from all of them in rotation, and then the latest state from one of them.
 
-This module selects peers, drops those that send invalid data, and resumes interrupted downloads.
-`snapshot_import` verifies the data and `procedure` manages the staging folder.
+A block without its transactions is called an outline (`BlockOutline`). This module selects peers,
+drops those that send invalid data, and resumes interrupted downloads. `snapshot_import` verifies
+the data and `procedure` manages the staging folder.
 """
 
 import asyncio
@@ -121,8 +122,8 @@ class SnapshotFetcher:
     # Blocks
 
     async def _begin_at_own(self, made: SnapshotBuilder, own: LocalBlocks) -> None:
-        """Start where this node's old ledger started, or else just above its archive, so that
-        future archive files are contiguous with the existing ones.
+        """Start the download at the first block of this node's old ledger, or failing that, after
+        its last archived block. This avoids a gap in the node's block archive.
         """
         begins = own.beginning(made.genesis_link)
         if begins is None:
@@ -143,8 +144,8 @@ class SnapshotFetcher:
         made.begin(None)
 
     async def _steps_to(self, epoch: int, own: LocalBlocks) -> list[Sequence[EpochStep]]:
-        """Return candidate histories of validator set changes up to `epoch`, first from the local
-        disk and then from peers.
+        """Collect the history of validator set changes up to `epoch` from the local disk and from
+        each peer. Return all versions, unverified, with the local one first.
         """
         found: list[Sequence[EpochStep]] = []
         if (steps := own.steps(epoch)) is not None:
@@ -156,8 +157,10 @@ class SnapshotFetcher:
         return found
 
     def _take_own(self, made: SnapshotBuilder, whole_from: int) -> bool:
-        """Load blocks below `whole_from` from local storage. Return False if the next block is
-        unavailable.
+        """Load blocks that a peer has pruned from this node's old ledger or archive instead. Return
+        whether any block was loaded.
+
+        `whole_from` is the first height that the peer still has.
         """
         before = made.height
         while self.own is not None and made.height + 1 < whole_from:
@@ -170,10 +173,10 @@ class SnapshotFetcher:
         return made.height > before
 
     async def _begin_at_horizon(self, made: SnapshotBuilder) -> bool:
-        """Start at the pruning boundary of an honest validator and download the first blocks.
-        Return False if no validator supplies valid blocks.
+        """Start the download at the oldest block that an honest validator has not pruned. Return
+        False if no validator supplies valid blocks.
 
-        A faulty validator may report a boundary that is too high or too low. The number of
+        A faulty validator may report a pruning boundary that is too high or too low. The number of
         tolerated faults is unknown until the current validator set is known, so a boundary that
         turns out to be too high is abandoned later (`_abandon_boundary`).
         """
@@ -200,8 +203,8 @@ class SnapshotFetcher:
         return False
 
     def _abandon_boundary(self, made: SnapshotBuilder, late: BoundaryTooRecent) -> None:
-        """Discard a download that started at too high a pruning boundary, and drop the validator
-        that supplied the boundary.
+        """Discard a download that started at too recent a block, and stop using the source that
+        suggested this starting point.
         """
         if self._horizon_from is not None:
             self.dropped[self._horizon_from] = str(late)
@@ -215,7 +218,9 @@ class SnapshotFetcher:
         made.start_over()
 
     async def _outlines(self, made: SnapshotBuilder, anchor: Certificate | None) -> None:
-        """Download block outlines up to `anchor` or, if it is None, until no validator has more."""
+        """Download the block history, without transactions, up to the height of the given quorum
+        certificate. If there is no certificate, continue until no validator has more blocks.
+        """
         last = HEIGHT_MAX if anchor is None else anchor.height
         passed = set(self._silent) if made.height else set()
         """Validators whose last response contained no blocks."""
@@ -236,8 +241,8 @@ class SnapshotFetcher:
     async def _outlines_of(
         self, peer: NodeId, made: SnapshotBuilder, anchor: Certificate | None, pruned: set[NodeId]
     ) -> bool:
-        """Request the next block outlines from one validator. Return False if it supplied no valid
-        ones.
+        """Download the next blocks, without their transactions, from one validator. Return False if
+        it supplied no valid blocks.
         """
         asked = OutlinesRequest(made.height + 1, HEIGHT_MAX if anchor is None else anchor.height)
         answer = await self._asked(peer, asked)
@@ -261,10 +266,11 @@ class SnapshotFetcher:
     async def _past_pruned(
         self, peer: NodeId, made: SnapshotBuilder, whole_from: int, pruned: set[NodeId]
     ) -> bool:
-        """Handle a validator that has pruned the next blocks, by loading them locally or starting
-        at the validators' pruning boundary.
+        """Continue the download after a validator reports that it has pruned the requested blocks.
 
-        Returns False if neither works. Raises if no validator has the next block.
+        The blocks are loaded from local storage if possible. A download that has no blocks yet
+        starts at the validators' pruning boundary instead. Returns False if neither works. Raises
+        if no validator has the next block.
         """
         if self._take_own(made, whole_from):
             self._failures = 0
@@ -282,7 +288,11 @@ class SnapshotFetcher:
         return False
 
     async def _next_peer(self, passed: set[NodeId]) -> NodeId | None:
-        """Return the next validator that is neither dropped nor in `passed`, or None."""
+        """Pick the next validator to download from, in rotation, or return None if all have been
+        tried.
+
+        Skips the validators in `passed` and those that were dropped for sending invalid data.
+        """
         while True:
             here = [each for each in await self.sources.members() if each not in self.dropped]
             if not here:
@@ -311,8 +321,8 @@ class SnapshotFetcher:
         return None
 
     async def _start_state_download(self, made: SnapshotBuilder) -> NodeId | None:
-        """Download all block outlines and start downloading the latest state. Return the validator
-        that serves it, or None if no validator has a block.
+        """Download the block history, without transactions, and then start downloading the latest
+        state. Return the validator that serves the state, or None if no validator has any block.
         """
         while True:
             await self._outlines(made, None)
@@ -326,8 +336,8 @@ class SnapshotFetcher:
                 return None
 
     async def _state_of(self, peer: NodeId, made: SnapshotBuilder) -> bool:
-        """Start a state download from one validator and fetch the blocks up to its height. Return
-        False if it offers no valid state.
+        """Start downloading the ledger state from one validator, first fetching any missing blocks
+        up to that state's height. Return False if the validator offers no valid state.
         """
         answer = await self._asked(peer, StateRequest(0, 0))
         certificate = answer.certificate if isinstance(answer, StateChunk) else None

@@ -1,5 +1,5 @@
-"""Builds a ledger from a snapshot: the outlines of all blocks, then the state of the last block.
-Everything is verified and nothing is executed.
+"""Builds a ledger from a downloaded snapshot, which consists of the block history without
+transactions and the state after the last block. All data is verified, but no block is re-executed.
 
 Each kind of data is verified against certified data:
 
@@ -63,8 +63,8 @@ ROWS_DELETED_AT_ONCE = 4_096
 
 
 class BoundaryTooRecent(Damaged):
-    """Raised when the ledger starts at a pruning boundary that is valid but higher than that of any
-    honest validator.
+    """Raised when a snapshot's block history is authentic but too short: it omits recent blocks
+    that no honest validator would have pruned yet.
     """
 
 
@@ -92,8 +92,9 @@ _PROGRESS = Codec(_Progress, bytes_max=64 * 1024)
 
 
 class SnapshotBuilder:
-    """A ledger being built from a snapshot. `take_outlines` and `take_rows` raise `Refused` for
-    invalid data and store none of it.
+    """Builds a ledger from the parts of a snapshot as they are downloaded.
+
+    `take_outlines` and `take_rows` raise `Refused` for invalid data and store none of it.
     """
 
     def __init__(
@@ -164,8 +165,11 @@ class SnapshotBuilder:
     # Blocks
 
     def begin(self, horizon: Horizon | None, epochs: Sequence[EpochStep] = ()) -> None:
-        """Start above a peer's pruning boundary, or at genesis if `horizon` is None. The boundary
-        is stored with the first block range, whose certificate covers it.
+        """Set the starting point of the new ledger: genesis, or the oldest block that a peer has
+        not pruned.
+
+        `horizon` is the peer's pruning boundary, or None for genesis. It is stored with the first
+        block range, whose certificate covers it.
         """
         self._beginning = None
         if horizon is None:
@@ -190,8 +194,8 @@ class SnapshotBuilder:
         return self._at.height
 
     def take_outlines(self, answer: Outlines, anchor: Certificate | None = None) -> int:
-        """Verify and store the next range of block outlines. Return the number of blocks, or 0 if
-        the sender had none.
+        """Verify and store the next range of downloaded block outlines (blocks without their
+        transactions). Return the number of blocks, or 0 if the sender had none.
 
         `anchor` is a certificate for the last block required. A range that reaches it is truncated
         there and verified against it.
@@ -279,7 +283,9 @@ class SnapshotBuilder:
 
     @property
     def taking(self) -> tuple[int, int, int] | None:
-        """(source, height, next chunk number) of the state download in progress, or None."""
+        """The progress of the state download as (serving validator, block height, next chunk
+        number), or None if no download is in progress.
+        """
         at = self._at
         return None if at.certificate is None else (at.source, at.certificate.height, at.number)
 
@@ -302,8 +308,10 @@ class SnapshotBuilder:
         self._write(dict(rows))
 
     def _check_early_enough(self) -> None:
-        """Raise `BoundaryTooRecent` if blocks below the pruning boundary may have used ids that are still
-        reserved, because this node could not detect their reuse.
+        """Check that the downloaded history goes back far enough to detect duplicate payments.
+
+        Raises `BoundaryTooRecent` if blocks below the pruning boundary may have used ids that are
+        still reserved, because this node could not detect their reuse.
         """
         horizon = horizon_of(self._target)
         time_ms = read_block(self._target, self.height).header.time_ms

@@ -126,7 +126,11 @@ class ArchivedBlocks:
         )
 
     def end(self, genesis_link: bytes) -> Horizon | None:
-        """Return the unverified pruning boundary at the highest archived block, or None."""
+        """Return the point at which a ledger would start if it continued right after the last
+        archived block, or None if no archive file is readable.
+
+        The result is a pruning boundary (`Horizon`). It is not verified.
+        """
         for file in sorted(self._files, key=lambda file: file.last, reverse=True):
             rows = self._rows(file)
             try:

@@ -93,11 +93,12 @@ def check_archive(
 
 
 def _bottom_of(ledger: Store) -> MemoryStore:
-    """Return the rows needed to verify the next lower file: the ledger's pruning boundary,
-    validator sets and first blocks.
+    """Copy the oldest part of a ledger into memory, so that the archive file just before it can be
+    verified against it.
 
-    These blocks may span several files, because a block range fetched from a peer shares the
-    certificate of its last block.
+    The copy holds the ledger's pruning boundary, validator sets and first blocks. These blocks may
+    span several files, because a block range fetched from a peer shares the certificate of its last
+    block.
     """
     first = first_of(ledger)
     keys = [schema.at_height(schema.LINK, 0), schema.HORIZON]
@@ -107,8 +108,11 @@ def _bottom_of(ledger: Store) -> MemoryStore:
 
 
 def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> MemoryStore:
-    """Return an empty ledger that starts above the highest archived block that has its own
-    certificate. The certificates for the few later blocks are still in the real ledger.
+    """Build an empty placeholder ledger, so that an archive can be verified without the node's real
+    ledger.
+
+    It starts after the highest archived block that has its own quorum certificate. The certificates
+    for the few later blocks are still in the real ledger.
     """
     store = MemoryStore()
     store.write([Ledger(genesis, MemoryStore()).rows.drain()])

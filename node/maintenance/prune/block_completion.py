@@ -1,9 +1,10 @@
-"""Turns block outlines into full blocks, using transactions from a damaged ledger, an archive or
-validators.
+"""Fills in the transactions of blocks that were stored without them. The transactions come from a
+damaged ledger, an archive or the validators.
 
-An outline's certified header contains the transaction root, so matching transactions can be
-accepted from any source. This module sets the order of the sources and records the height from
-which the ledger has full blocks. Outlines come from `snapshot_download` and `unarchive`.
+Such a block is called an outline. Its certified header contains the transaction root, so matching
+transactions can be accepted from any source. This module sets the order of the sources and records
+the height from which the ledger has full blocks. Outlines come from `snapshot_download` and
+`unarchive`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -72,7 +73,9 @@ class LocalBlocks:
         )
 
     def find(self, height: int) -> Iterator[BlockRecord]:
-        """Yield the records for `height`, first from the ledger and then from the archive.
+        """Yield every local copy of the block at `height`, first from the ledger and then from the
+        archive.
+
         Implements `Find`.
         """
         if self._source is not None:
@@ -82,11 +85,11 @@ class LocalBlocks:
             yield from self._archived.find(height)
 
     def beginning(self, genesis_link: bytes) -> tuple[Horizon | None] | None:
-        """Return the ledger's pruning boundary as a 1-tuple, which is `(None,)` if it was never
-        pruned.
+        """Return where the local ledger's block history starts, or None if that cannot be
+        determined.
 
-        Falls back to the top of the archive if the ledger is unreadable, and returns None if both
-        are.
+        The result is a 1-tuple with the pruning boundary, or `(None,)` if the ledger was never
+        pruned. If the ledger is unreadable, the end of the archive is used instead.
         """
         if self._source is not None:
             with suppress(Damaged):
@@ -117,8 +120,10 @@ class LocalBlocks:
             raise Damaged(str(error)) from None
 
     def outlines(self, height: int) -> Outlines | None:
-        """Return outlines from `height` to the next block that has its own certificate, in the
-        format of a validator's response. Return None if a block is missing.
+        """Read a range of local blocks, without their transactions, in the format in which a
+        validator would send them. Return None if a block is missing.
+
+        The range runs from `height` to the next block that has its own quorum certificate.
         """
         run: list[BlockRecord] = []
         while len(run) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
@@ -139,9 +144,11 @@ class LocalBlocks:
 
 
 def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[int]:
-    """Add transactions from `find` to blocks stored as outlines, and return the heights still
-    incomplete, highest first. The ledger records that it has full blocks above the highest of
-    these.
+    """Fill in the transactions of blocks that were stored without them. Return the heights of the
+    blocks that are still incomplete, highest first.
+
+    `find` supplies candidate copies of each block. The ledger records that it has full blocks above
+    the highest incomplete one.
     """
     first, above = first_of(store), whole_from(store)
     lacking: list[int] = []
@@ -194,10 +201,11 @@ class BlockSources(Protocol):
 async def fill_from_members(
     store: WritableStore, sources: BlockSources, progress: Progress = silent
 ) -> list[int]:
-    """Download the transactions for block outlines from validators, highest first, and return the
-    completed heights.
+    """Download the missing transactions of stored blocks from the validators, newest block first.
+    Return the heights of the blocks that were completed.
 
-    Stops at the first block that no validator has, because validators prune from the bottom.
+    Stops at the first block that no validator has, because validators prune their oldest blocks
+    first.
     """
     first, above = first_of(store), whole_from(store)
     came: list[int] = []
@@ -224,8 +232,10 @@ async def fill_from_members(
 async def _fill_up_to(
     store: WritableStore, sources: BlockSources, begin: int, top: int, came: list[int]
 ) -> bool:
-    """Complete the blocks from `begin` to `top`, using as many requests as needed. Return False if
-    no validator has the remaining blocks.
+    """Download the missing transactions for a range of blocks, using as many requests as needed.
+    Return False if no validator has the remaining blocks.
+
+    The range is from `begin` to `top`, inclusive.
     """
     while begin <= top:
         taken = await _fill_from_one(store, sources, begin, top)
@@ -239,8 +249,10 @@ async def _fill_up_to(
 async def _fill_from_one(
     store: WritableStore, sources: BlockSources, begin: int, top: int
 ) -> list[int]:
-    """Complete consecutive blocks from `begin` with one validator's response, and return their
-    heights. The list is empty if no validator has them.
+    """Download the missing transactions for consecutive blocks from the first validator that
+    supplies them. Return the heights of these blocks, or an empty list if no validator has them.
+
+    The blocks start at `begin` and end no later than `top`.
     """
     members = await sources.members()
     # Rotate through the validators, because each limits its bytes per second and ignores excess

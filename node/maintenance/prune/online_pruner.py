@@ -48,7 +48,9 @@ _log = structlog.get_logger("pruning")
 
 @dataclass(frozen=True, slots=True)
 class PendingDeletions:
-    """Rows that are ready to be pruned from the ledger, grouped into one step per write."""
+    """Ledger rows that are ready to be pruned, split into batches that each take one database
+    write.
+    """
 
     read_at: int
     steps: list[Pairs]
@@ -133,8 +135,11 @@ def archiving(
     keep_ms: int,
     may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
 ) -> Callable[[], PendingDeletions | None]:
-    """Build the `next_gone` callback for `Pruner`. `archive` returns the archive with the current
-    encryption key. See `next_prunable_range` for the other arguments.
+    """Return a function that archives the next range of old blocks and returns the ledger rows to
+    delete. The background pruner calls it repeatedly.
+
+    `archive` returns the archive with the current encryption key. See `next_prunable_range` for the
+    other arguments.
     """
 
     def next_gone() -> PendingDeletions | None:

@@ -63,7 +63,7 @@ certified.
 
 @dataclass(frozen=True, slots=True)
 class PrunableRange:
-    """A range of blocks that can be pruned, about one segment in size."""
+    """A range of old blocks that can be pruned, sized to fill about one archive file."""
 
     read_at: int
     """Height of the last final block when the rows were read. The core rechecks rows that later
@@ -148,8 +148,11 @@ def next_prunable_range(
 
 
 def next_windows(store: Store, genesis: Genesis) -> list[Pairs]:
-    """Return deletions for the entries of expiry windows whose blocks have all been pruned, one
-    step per write. Call again for any that remain.
+    """Return the next batches of deletions for replay protection entries that are obsolete because
+    their blocks have been pruned.
+
+    An expiry window's entries are deleted once all of its blocks are pruned. Each batch takes one
+    write. Call again for any entries that remain.
     """
     horizon, window_ms = horizon_of(store), genesis.parameters.window_ms
     if horizon is None:
@@ -204,8 +207,8 @@ def prune(
 
 
 class _DeletionSteps:
-    """Groups the deletions for pruned blocks into steps. Each step ends at a block and advances the
-    pruning boundary to it.
+    """Splits the deletion of old blocks into small atomic write batches. Each batch deletes whole
+    blocks and records the ledger's new first block.
     """
 
     def __init__(
@@ -220,7 +223,10 @@ class _DeletionSteps:
         self._last: BlockRecord | None = None
 
     def add(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
-        """Add the next block, with its decoded outcomes."""
+        """Add the rows of the next block to the current batch of deletions.
+
+        `outcomes` are the block's decoded transaction outcomes.
+        """
         height = record.header.height
         self._links.append(_link(self._store, height))
         self._pairs.update(dict.fromkeys(self._rows_of(record, outcomes)))
@@ -261,8 +267,8 @@ class _DeletionSteps:
                 yield key
 
     def _took(self, key: bytes, height: int) -> bool:
-        """Return whether the used-id row still refers to this block and not to a later one that
-        reused the id.
+        """Return whether the index entry for a payment id still points to the block being pruned. A
+        later block may have reused the id.
         """
         stored = self._store.get(key)
         return stored is not None and schema.place_in(stored, 32)[0] == height
@@ -276,7 +282,7 @@ def _final(store: Store) -> int:
 
 
 def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
-    """Return the block time at and after which all blocks must be kept."""
+    """Return the pruning cutoff time. Only blocks older than this may be pruned."""
     if not final:
         return 0
     time_ms = _block(store, final).header.time_ms
@@ -284,11 +290,12 @@ def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
 
 
 def _all_ended_before(store: Store, outcomes: Sequence[Outcome], time_ms: int) -> bool:
-    """Return whether every payment that these outcomes put on hold was resolved in a block before
-    `time_ms`.
+    """Return whether every payment that a block held for manual review was resolved before
+    `time_ms`. Otherwise the block cannot be pruned yet.
 
-    The final receipt needs the payment's bytes and its used-id row, which are pruned with the block
-    that ordered it. After a long outage, that block can be old while the payment is still held.
+    The final receipt needs the payment's bytes and the index entry for its id, which are pruned
+    with the block that ordered it. After a long outage, that block can be old while the payment is
+    still held.
     """
     ends = (store.get(schema.ENDED + each.digest) for each in outcomes if not each.final)
     return all(end is not None and schema.place_in(end, 0)[2] < time_ms for end in ends)

@@ -53,8 +53,8 @@ def restore_blocks(
     progress: Progress = silent,
     check_vote: Verify = verify_vote,
 ) -> Pruned:
-    """Restore all archived blocks that are contiguous with the ledger, and the transactions of
-    blocks stored as outlines.
+    """Copy archived blocks back into the ledger, going back as far as possible without a gap. Also
+    fill in the transactions of blocks that were stored without them.
 
     The result's `lacking` lists blocks that are still missing and files that are damaged, missing
     or encrypted with another key. Raises `OperationalError` if the folder cannot be read.
@@ -91,8 +91,8 @@ def restore_blocks(
 
 
 def unreadable(archive: Archive, first: int, known: Container[Path]) -> dict[Path, str]:
-    """Return the error for each unreadable archive file with blocks below `first`, so that all can
-    be reported together.
+    """Return an error message for each unreadable archive file that holds blocks older than the
+    ledger's first block, so that all can be reported together.
     """
     found: dict[Path, str] = {}
     for file in archive.files():
@@ -108,8 +108,11 @@ def unreadable(archive: Archive, first: int, known: Container[Path]) -> dict[Pat
 
 
 def gaps_below(archive: Archive, first: int, unread: Container[Path]) -> Iterator[str]:
-    """Yield a message for each range of blocks between the lowest archive file and `first` that no
-    readable file contains.
+    """Yield a message for each gap in the archive: a range of blocks that no readable file
+    contains.
+
+    Only heights between the lowest archive file and `first`, the ledger's first block, are
+    considered.
     """
     for file in sorted(archive.files(), key=lambda file: file.last, reverse=True):
         if file.path in unread or file.first >= first:
@@ -122,8 +125,10 @@ def gaps_below(archive: Archive, first: int, unread: Container[Path]) -> Iterato
 
 
 def describe_missing_transactions(outlines: Sequence[int], archive: Archive) -> Iterator[str]:
-    """Yield a message for each range of blocks stored without transactions. `outlines` are their
-    heights, highest first.
+    """Yield a message for each range of blocks whose transactions are missing from both the ledger
+    and the archive.
+
+    `outlines` are the heights of these blocks, highest first.
     """
     why = f"stored without transactions, and no file of {archive.folder} contains them"
     last = None
@@ -193,8 +198,10 @@ def _rows_of_block(record: BlockRecord) -> Pairs:
 
 
 def _certifying(store: Store, records: list[BlockRecord]) -> Iterator[BlockRecord]:
-    """Yield the later blocks needed, directly or transitively, to verify the certificates of
-    `records`.
+    """Yield the later blocks that are needed to verify a range of archived blocks. A block may be
+    covered by a later block's quorum certificate instead of its own.
+
+    Blocks that are needed in turn to verify those later blocks are included.
     """
     height = records[-1].header.height
     certified = max(record.certificate.height for record in records)
@@ -228,7 +235,9 @@ def _walk(
 
 
 def _is_taken_again(store: Store, key: bytes, first: int) -> bool:
-    """Return whether a block still in the ledger has reused this id."""
+    """Return whether an archived transaction's id (idempotency key) has since been reused by a
+    transaction that is still in the ledger.
+    """
     stored = store.get(key) if key[:1] == schema.TAKEN else None
     return stored is not None and schema.place_in(stored, 32)[0] >= first
 
@@ -237,7 +246,9 @@ def _is_taken_again(store: Store, key: bytes, first: int) -> bool:
 
 
 def restore_windows(store: WritableStore, genesis: Genesis) -> None:
-    """Rebuild the entries of every expiry window whose blocks have all been restored. They take
+    """Rebuild the pruned replay protection entries from the restored blocks.
+
+    An expiry window is rebuilt only if all of its blocks have been restored. The entries take
     effect only with the last write.
     """
     end_ms, gone = windows_from(store)
@@ -266,8 +277,8 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
 
 
 def _lacks_deadlines(store: Store, end_ms: int) -> bool:
-    """Return whether any block before `end_ms` lacks its transactions, which are the only source of
-    their deadlines.
+    """Return whether any block older than `end_ms` is stored without its transactions. Replay
+    protection entries cannot be rebuilt without the transactions' deadlines.
     """
     for height in range(first_of(store), whole_from(store)):
         record = read_block(store, height)
@@ -279,8 +290,10 @@ def _lacks_deadlines(store: Store, end_ms: int) -> bool:
 
 
 def _whole_windows_from(store: Store, genesis: Genesis) -> int:
-    """Return the start of the first expiry window whose blocks are all present, or 0 if no blocks
-    are missing.
+    """Return the earliest transaction deadline for which the ledger still has every block that
+    could contain such a transaction, or 0 if no block was pruned.
+
+    The time is rounded up to the start of an expiry window.
     """
     horizon, parameters = horizon_of(store), genesis.parameters
     if horizon is None:
@@ -290,8 +303,10 @@ def _whole_windows_from(store: Store, genesis: Genesis) -> int:
 
 
 def _entries_of(record: BlockRecord, window_ms: int) -> dict[int, bytes]:
-    """Return the entries that the block adds to each expiry window, in the format of
-    `contracts.replay_protection`.
+    """Return the replay protection entries for a block's transactions, grouped by the time window
+    in which each transaction expires.
+
+    The format is that of `contracts.replay_protection`.
     """
     entries: dict[int, bytes] = {}
     for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True):

@@ -1,4 +1,5 @@
-"""Archives the intact blocks of a damaged ledger that fall below the start of its replacement.
+"""Saves old blocks during a repair. Intact blocks of the damaged ledger that are older than the
+rebuilt ledger's first block are copied to the archive.
 
 This happens when no node has the blocks between these and the validators' oldest blocks: either the
 node was offline too long, or a block is damaged here and pruned everywhere else. An archive file
@@ -24,8 +25,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def archive_rest(source: Store, archive: Archive, heights: range) -> set[int]:
-    """Archive the full blocks in `heights`, which starts at the ledger's first block, and return
-    the archived heights.
+    """Copy the intact blocks in a height range from a damaged ledger to the archive, and return the
+    heights that were archived.
+
+    `heights` must start at the ledger's first block. Blocks stored without their transactions are
+    skipped.
     """
     kept: set[int] = set()
     try:

@@ -203,8 +203,8 @@ async def repair_in(
 
 
 def _opened(folder: Folder, node: RepairTarget) -> WritableStore | None:
-    """Open the damaged ledger. Return None if it cannot be opened and the node has no votes to lose
-    (an observer, or a validator that never signed).
+    """Open the damaged ledger. If that fails, return None for a node that has never voted, and
+    raise an error for any other node, because its record of votes would be lost.
     """
     try:
         return folder.ledger()
@@ -279,8 +279,10 @@ def _without_transactions(target: Store) -> tuple[int, ...]:
 
 
 def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tuple[int, ...]:
-    """Archive the full blocks below the new ledger's first block, and return the heights that
-    remain only in the damaged ledger.
+    """Archive the damaged ledger's blocks that are older than the rebuilt ledger's first block.
+    Return the heights of the intact blocks that could not be archived.
+
+    Only blocks that include their transactions are considered.
     """
     if source is None:
         return ()
@@ -299,8 +301,10 @@ def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tu
 
 
 def _final_in_record(source: Store) -> int:
-    """Return the final height in this validator's Raft record, which the ledger must reach before
-    the node votes again. Return 0 if the record is missing or damaged; `recover_commitments` reports that.
+    """Return the last final height according to this validator's saved Raft state. The repaired
+    ledger must reach that height before the node votes again.
+
+    Returns 0 if the record is missing or damaged; `recover_commitments` reports that.
     """
     try:
         stored = read(source, schema.ENGINE)
@@ -322,11 +326,12 @@ def _lacks_blocks(source: Store | None) -> bool:
 
 
 def _carry_over(promises: Commitments, floor: int, ledger: Ledger, target: WritableStore) -> None:
-    """Copy the node's commitments into the new ledger. `floor` is the damaged ledger's last height.
+    """Copy the node's record of its votes, and the payments that it stores for other nodes, into
+    the repaired ledger.
 
-    As in normal operation, the consensus record is dropped if the epoch has changed. Peers may have
-    supplied the block that ends the epoch, and a view number has no meaning in the next validator
-    set.
+    `floor` is the damaged ledger's last height. As in normal operation, the consensus record is
+    dropped if the epoch has changed. Peers may have supplied the block that ends the epoch, and a
+    view number has no meaning in the next validator set.
     """
     held, epoch = promises.rows, ledger.members.epoch
     if epoch and ledger.step_to(epoch).header.height > floor:
@@ -348,7 +353,9 @@ def _verify_rebuilt(
 
 
 def _result(folder: Folder, node: RepairTarget, kept: Path | None, check_vote: Verify) -> Repaired:
-    """Return the result of a repair that an earlier run prepared and this run completed."""
+    """Verify the new ledger after finishing an interrupted repair, and return the repair's
+    result.
+    """
     store = folder.ledger()
     try:
         report = verify(store, node.genesis, Depth.MERKLE, check_vote=check_vote)

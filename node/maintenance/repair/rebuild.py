@@ -101,8 +101,10 @@ class LedgerRebuilder:
         )
 
     def _below(self, height: int) -> str:
-        """Return extra advice for the error message if this ledger never had the full block, and an
-        empty string otherwise.
+        """Return a hint for the error message about a missing block, suggesting a repair from a
+        snapshot.
+
+        The hint is empty unless the block is older than the damaged ledger's first full block.
         """
         try:
             first = 1 if self.source is None else whole_from(self.source)
@@ -117,10 +119,11 @@ class LedgerRebuilder:
 
 
 def local_block_range(own: LocalBlocks, first: int) -> Blocks:
-    """Return the local blocks from `first` to the next block that has its own certificate, or no
-    blocks if any is unreadable or incomplete.
+    """Read a verifiable range of blocks from the node's own ledger or archive. The range is empty
+    if any of its blocks is unreadable or lacks its transactions.
 
-    The range never extends further, so that each block keeps its original certificate.
+    It runs from `first` to the next block that has its own quorum certificate and never further, so
+    that each block keeps its original certificate.
     """
     blocks: list[FinalBlock] = []
     size = 0

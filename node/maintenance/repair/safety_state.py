@@ -1,10 +1,11 @@
-"""Recovers a node's commitments from its damaged database: its votes (consensus state, double-sign
-guard record, and blocks stored before voting) and payments stored for other nodes.
+"""Recovers the data that a node must not lose in a repair from its damaged database: the record of
+its votes, and the payments that it promised to store for other nodes.
 
-These rows must be copied unchanged, or the repair is refused. No other node has them, and a
-validator that has lost a vote could equivocate under its bank's id. Equivocation evidence is
-self-verifying and is copied where readable. The double-sign guard file is read elsewhere and never
-written.
+The record of votes consists of the consensus state, the double-sign guard record, and the blocks
+stored before voting. These rows must be copied unchanged, or the repair is refused. No other node
+has them, and a validator that has lost a vote could equivocate under its bank's id. Equivocation
+evidence is self-verifying and is copied where readable. The double-sign guard file is read
+elsewhere and never written.
 """
 
 from dataclasses import dataclass
@@ -37,7 +38,9 @@ class VoteRecordLost(OperationalError):
 
 @dataclass(frozen=True, slots=True)
 class Commitments:
-    """The node's own commitments, as rows to copy into the repaired ledger."""
+    """The database rows that must be copied into the repaired ledger, such as the node's votes and
+    the payments that it stores for other nodes.
+    """
 
     rows: dict[bytes, bytes]
     lost_batches: tuple[str, ...] = ()
@@ -49,10 +52,12 @@ class Commitments:
 def recover_commitments(
     store: Store, engine: EngineName, height: int, guard_record: bytes | None
 ) -> Commitments:
-    """Return the node's commitments above `height`. `guard_record` comes from the double-sign guard
-    file, and is None if the key never signed.
+    """Read the node's votes and the payments that it stores for other nodes from a damaged
+    database, so that a repair preserves them.
 
-    Raises `VoteRecordLost` if a row is damaged or the guard is ahead of the database.
+    `height` is the last final height; only blocks above it are kept. `guard_record` comes from the
+    double-sign guard file, and is None if the key never signed. Raises `VoteRecordLost` if a row is
+    damaged or the guard is ahead of the database.
     """
     rows: dict[bytes, bytes] = {}
     for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):

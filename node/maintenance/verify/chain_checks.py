@@ -1,5 +1,8 @@
-"""Verification depths 2 and 3: checks each block against its parent, its certificate and its
-contents, from genesis or the pruning boundary to the last final block.
+"""Verifies the stored chain of blocks. Each block is checked against its parent, its quorum
+certificate and its own transactions.
+
+These are verification depths 2 and 3. They cover the blocks from genesis or the pruning boundary to
+the last final block.
 
 A block may carry the certificate of a later block, which is then checked when the scan reaches that
 block. To keep one error from producing many findings, the child of a damaged block is checked
@@ -110,8 +113,8 @@ class ChainVerifier:
             )
 
     def _link_row(self, height: int) -> bytes:
-        """Return the stored block hash for `height`, or zeros if it is missing, which depth 1
-        reports.
+        """Return the stored block hash for `height`, or zeros if it is missing. The row checks
+        report a missing hash separately.
         """
         try:
             found = read(self.store, schema.at_height(schema.LINK, height))
@@ -167,8 +170,10 @@ class ChainVerifier:
         return [sentence for holds, sentence in checks if not holds]
 
     def _certificates(self, height: int, link: bytes, record: BlockRecord) -> None:
-        """Verify every certificate for this block: its own and those carried by earlier blocks.
-        They can differ if some blocks came from other nodes.
+        """Verify every stored quorum certificate for this block. Earlier blocks that have no
+        certificate of their own may each store one for it.
+
+        These certificates can differ if some blocks came from other nodes.
         """
         certificate = record.certificate
         if not certificate.commits:
@@ -199,16 +204,18 @@ class ChainVerifier:
         return None
 
     def _closing(self, height: int, record: BlockRecord) -> None:
-        """If the block ends its epoch, check the stored validator set of the next epoch against
-        it.
+        """If the block is the last of its epoch, check that the stored validator set for the next
+        epoch is the one that the block commits to.
         """
         if record.result.next_epoch != NO_CHANGE:
             self.epoch += 1
             self._opens(self.epoch, record)
 
     def _opens(self, epoch: int, closing: BlockRecord | None) -> None:
-        """Verify the row that starts `epoch` against `closing`, the last block of the previous
-        epoch. If that block was pruned (None), only the row's own certificate is checked.
+        """Verify an epoch's stored validator set against the last block of the previous epoch.
+
+        If that block was pruned (`closing` is None), only the certificate stored with the validator
+        set is checked.
         """
         key = schema.at_height(schema.EPOCH, epoch)
         height = None if closing is None else closing.header.height
@@ -247,8 +254,10 @@ class ChainVerifier:
                 self._ended(record, index, outcome)
 
     def _ids(self, height: int, record: BlockRecord) -> list[bytes]:
-        """Return the block's body ids, using the outcomes where transactions are missing. Missing
-        transactions are allowed only below the snapshot from which the node joined.
+        """Return the hashes of the block's transactions. If a transaction is not stored, its hash
+        is taken from its recorded outcome.
+
+        Missing transactions are allowed only below the snapshot from which the node joined.
         """
         if is_whole(record):
             return [body_id(raw) for raw in record.bodies]
@@ -302,7 +311,9 @@ class ChainVerifier:
         return None
 
     def _ended(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
-        """Verify the index row that records where a held payment was resolved."""
+        """Verify the index entry that points to the final outcome of a payment that was held for
+        manual review.
+        """
         height, key = record.header.height, schema.ENDED + outcome.digest
         self.ended += 1
         try:

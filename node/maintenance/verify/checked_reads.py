@@ -95,11 +95,12 @@ def read_horizon(store: Store) -> Horizon | None:
 
 
 def last_final(store: Store, first: int = 1) -> tuple[int, bytes, Fault]:
-    """Return the height and hash of the last final block, and any error in the row that records
-    them. `first` is the lowest stored block.
+    """Find the last final block of a possibly damaged ledger. Return its height, its hash, and an
+    error message if the stored pointer to it is damaged.
 
-    A recorded height with no stored block hash is not trusted, because one flipped bit could turn
-    it into 2**60. The last final block is then found by scanning up to the first gap.
+    `first` is the lowest stored block. A recorded height with no stored block hash is not trusted,
+    because one flipped bit could turn it into 2**60. The last final block is then found by scanning
+    up to the first gap.
     """
     try:
         height, link = final_of(read(store, schema.FINAL))
@@ -126,8 +127,8 @@ def lowest(store: Store) -> int:
 
 
 def highest(store: Store, height: int) -> int:
-    """Return the last height of the contiguous run of blocks above `height`. A damaged row does not
-    count as a gap.
+    """Scan upwards from `height` and return the height of the last block before the first missing
+    one. A damaged block counts as present.
 
     After `UNREAD_MAX` unreadable heights in a row, returns the last readable one.
     """

@@ -87,8 +87,8 @@ class ComparedLedger(Protocol):
     def block(self, height: int) -> ComparedBlock: ...
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Look up the outcomes of transactions when `block` omits them. Return None if they are
-        unavailable.
+        """Look up the execution outcomes of the given transactions, for ledgers that return blocks
+        without them. Return None if they are unavailable.
         """
         ...
 
@@ -133,7 +133,9 @@ class StoredLedger:
         )
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Return None, because `block` already includes the outcomes."""
+        """Return None. A local ledger's blocks already include their transactions' outcomes, so no
+        separate lookup is needed.
+        """
         return None
 
 
@@ -275,8 +277,10 @@ def _difference_at(
 def _with_outcomes(
     side: ComparedLedger, shown: ComparedBlock, other: ComparedBlock
 ) -> ComparedBlock:
-    """Return the block with its outcomes, looking them up by the other side's transactions if this
-    side omits them.
+    """Add the transaction outcomes to a block if its ledger returned it without them.
+
+    The lookup uses the transactions from the other ledger's copy of the block, and is possible only
+    if both copies list the same transactions.
     """
     if shown.outcomes is not None or other.bodies is None or shown.body_ids != other.body_ids:
         return shown
@@ -323,8 +327,8 @@ def _add_execution_result(
     one: ComparedBlock,
     other: ComparedBlock,
 ) -> None:
-    """Record which side matches the local re-execution, and which keys the two sides wrote
-    differently.
+    """Record which of the two compared ledgers agrees with this process's re-execution of the
+    block, and which state keys differ between them.
     """
     found.agrees = "A" if ours.result == one.result else "B" if ours.result == other.result else ""
     if found.transaction is None:
@@ -342,8 +346,8 @@ def _add_execution_result(
 
 
 def _row_at(side: ComparedLedger, key: bytes, height: int) -> bytes | None:
-    """Return a row as of `height`, or None if this side is at another height or its rows are
-    inaccessible.
+    """Read a row from one of the compared ledgers. Return None unless that ledger is exactly at
+    `height` and its database is accessible.
     """
     return side.store.get(key) if side.store is not None and side.height == height else None
 

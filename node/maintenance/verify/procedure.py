@@ -40,8 +40,10 @@ def verify(
     scratch: Callable[[], WritableStore] = MemoryStore,
     check_vote: Verify = verify_vote,
 ) -> Report:
-    """Verify the ledger to the given depth and return the report. `scratch` opens an empty database
-    for depth 4, which grows to the size of the ledger.
+    """Verify the ledger and return a report. `depth` selects how thorough the checks are, from
+    decoding each row to re-executing every block.
+
+    `scratch` opens an empty database for the re-execution, which grows to the size of the ledger.
     """
     findings = Findings()
     try:
@@ -93,11 +95,12 @@ def verify(
 
 
 def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> int:
-    """Return the height from which blocks include their transactions. If that row is invalid,
-    return a height above all blocks, so that it causes only one finding.
+    """Return the lowest height from which the ledger stores blocks together with their
+    transactions.
 
-    Raises `OperationalError` if re-execution from genesis is requested but the early blocks are
-    unavailable.
+    If the row that records it is invalid, returns a height above all blocks, so that it causes only
+    one finding. Raises `OperationalError` if re-execution from genesis is requested but the early
+    blocks are unavailable.
     """
     try:
         first = whole_from(store)
@@ -123,8 +126,9 @@ def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> 
 
 
 def _count(table: bytes, wanted: int, have: dict[bytes, int], findings: Findings) -> None:
-    """Report a table that has more rows than transactions. `ChainVerifier` has already checked that every
-    transaction has a row.
+    """Report an error if a transaction index has more rows than there are transactions.
+
+    `ChainVerifier` has already checked that every transaction has a row.
     """
     surplus = have[table] - wanted
     if surplus > 0:

@@ -145,8 +145,10 @@ def compare_rows(stored: Store, made: Store, findings: Findings) -> None:
 def differing(
     one: Store, other: Store, table: bytes
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
-    """Yield (key, value in `one`, value in `other`) for every differing row, in arbitrary order.
-    Unreadable rows are skipped, because depth 1 reports them.
+    """Compare a table in two databases, and yield (key, first value, second value) for every row
+    that differs.
+
+    The order is arbitrary. Unreadable rows are skipped, because the row checks report them.
     """
     for key, value in _whole(one, table):
         if (beside := _value(other, key)) != value:

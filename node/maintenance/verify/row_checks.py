@@ -213,8 +213,10 @@ class Counts:
 def check_rows(
     store: Store, engine: EngineName, heights: range, findings: Findings, progress: Progress
 ) -> Counts:
-    """Validate every row of every table and return the row counts. Each height in `heights`, from
-    the first stored block to the last final one, must have a block and a block hash.
+    """Validate every database row, check that no block or block hash is missing, and return the row
+    counts.
+
+    `heights` is the expected range, from the first stored block to the last final one.
     """
     counts = Counts()
     for table in sorted({*_CHECKS, *_unknown_tables(store)}):

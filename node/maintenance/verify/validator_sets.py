@@ -25,8 +25,8 @@ class Epochs:
         self._sets = {Epoch(0): MemberSet.from_genesis(genesis)}
 
     def learn(self, members: EpochMembers, next_epoch: bytes) -> None:
-        """Add the validator set that a certified block's `next_epoch` commits to. Raises `Refused`
-        if the digest does not match.
+        """Add the next epoch's validator set after checking it against the digest in a certified
+        block. Raises `Refused` if the digest does not match.
         """
         if members_digest(members) != next_epoch:
             raise Refused(

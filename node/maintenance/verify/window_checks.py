@@ -1,8 +1,9 @@
-"""Verification depth 3 for expiry windows: checks each window's entries against its state record.
+"""Verifies the stored replay protection entries against their hashes in the ledger state. The
+entries are grouped into expiry windows by transaction deadline.
 
-An open window's rows, in order, must match its running hash. A closed window's sorted entries must
-match its Merkle root. `chain_checks.check_state` verifies the records themselves, and depth 4
-checks the entries against the blocks.
+This is part of verification depth 3. An open window's rows, in order, must match its running hash.
+A closed window's sorted entries must match its Merkle root. `chain_checks.check_state` verifies the
+records themselves, and depth 4 checks the entries against the blocks.
 """
 
 from tallystick.network.proofs.expiry_windows import (
@@ -25,8 +26,10 @@ _RECORDS = schema.RECORD + b"window/"
 
 
 def check_windows(store: Store, rows: int, findings: Findings) -> None:
-    """Verify the entries of every unpruned expiry window. If no window has been pruned, also report
-    extra rows. `rows` is the table's row count.
+    """Verify all stored replay protection entries against their hashes in the ledger state.
+
+    Pruned expiry windows are skipped. If none has been pruned, rows that belong to no window are
+    also reported. `rows` is the table's row count.
     """
     seen = 0
     try:
@@ -43,7 +46,9 @@ def check_windows(store: Store, rows: int, findings: Findings) -> None:
 
 
 def _check(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
-    """Verify one expiry window and return its row count."""
+    """Check the stored replay protection entries of one time window against their hash in the
+    ledger state. Return the number of rows read.
+    """
     try:
         record = window_record(value)
         entries = _entries(store, int.from_bytes(key[-8:], "big"), record.count)
