@@ -56,8 +56,8 @@ def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> 
 def run_with_books(
     config: Path, as_json: bool, work: "Callable[[Books, BooksConfig], Awaitable[T]]"
 ) -> T:
-    """Open the books database configured in `config`, apply pending migrations, and run `work` on
-    it.
+    """Open the books database from a configuration file, apply pending migrations, and run the
+    given async function on it.
     """
     from sqlalchemy import inspect
 

@@ -70,8 +70,9 @@ class MonitoringOptions:
 
 
 def find_metrics_token(network: Path) -> Path | None:
-    """Return the path of the token that `network init` created for Prometheus, or None. Falls back
-    to the regulator's token, the only one that earlier releases created.
+    """Return the path of the access token that `network init` created for Prometheus, or None.
+
+    Falls back to the regulator's token, the only one that earlier releases created.
     """
     tokens = (network / "tokens" / f"{name}.jwt" for name in ("prometheus", "regulator"))
     return next((path for path in tokens if path.is_file()), None)

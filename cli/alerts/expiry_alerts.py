@@ -15,8 +15,9 @@ _SUMMARY: Final = "The {{ $labels.kind }} of {{ $labels.name }} expires within %
 
 
 def _expires(days: int, next_days: int) -> Alarm:
-    """Return the alert for credentials that expire in at most `days` but more than `next_days`
-    days.
+    """Return the alert for certificates and tokens that expire within a given number of days.
+
+    It fires from `days` before expiry until `next_days` before, when the next alert takes over.
     """
     return Alarm(
         f"ExpiresIn{days}Days",

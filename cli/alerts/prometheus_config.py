@@ -2,7 +2,7 @@
 routing.
 
 Each server is verified against its own certificate. Inhibition rules suppress alerts caused by
-another alert, and grouping sends one notification per incident. The `of_*` modules define the
+another alert, and grouping sends one notification per incident. The `*_alerts` modules define the
 alerts, and `cli.alert_commands` chooses the output folder.
 """
 
@@ -109,8 +109,9 @@ def rules_file(
     manual: str = MANUAL,
     haste: int = 1,
 ) -> str:
-    """Return the contents of rules.yml. `haste` divides each alert's `for` duration, for
-    testing.
+    """Return the contents of rules.yml, which defines the Prometheus alerts.
+
+    Each alert's `for` duration is divided by `haste`, to speed up tests.
     """
     rules = [_rule(each, manual, haste) for each in alarms]
     if watched.token:
@@ -119,8 +120,9 @@ def rules_file(
 
 
 def _own_token(watched: MonitoredNetwork) -> Value:
-    """Return a recording rule for the expiry of Prometheus's own token, which no server can report.
-    After it expires, all servers appear to be down.
+    """Return a recording rule that exposes when Prometheus's own access token expires.
+
+    No server can report this. After the token expires, all servers appear to be down.
     """
     return {
         "record": "tallystick_expires_seconds",
@@ -144,8 +146,9 @@ def _rule(alarm: Alarm, manual: str, haste: int) -> Value:
 
 
 def prometheus_file(watched: MonitoredNetwork, haste: int = 1) -> str:
-    """Return the contents of prometheus.yml. `haste` divides the scrape and evaluation
-    intervals.
+    """Return the contents of prometheus.yml, which lists the servers to scrape.
+
+    The scrape and evaluation intervals are divided by `haste`, to speed up tests.
     """
     every = _duration(SCRAPE_S, haste)
     return _TARGETS + to_yaml(
@@ -193,8 +196,10 @@ def _job(watched: MonitoredNetwork, target: Target) -> Mapping[str, Value]:
 
 
 def alertmanager_file(webhook: str = "", haste: int = 1) -> str:
-    """Return the contents of alertmanager.yml. Alerts are posted as JSON to `webhook`, or only
-    displayed if it is empty. `haste` divides all intervals.
+    """Return the contents of alertmanager.yml, which groups and routes the alerts.
+
+    Alerts are posted as JSON to `webhook`, or only displayed if it is empty. All intervals are
+    divided by `haste`, to speed up tests.
     """
     people: dict[str, Value] = (
         {"webhook_configs": [{"url": webhook, "send_resolved": True}]} if webhook else {}

@@ -31,8 +31,8 @@ def _lines(value: Value) -> Iterator[str]:
 
 
 def _is_short(value: Value) -> bool:
-    """Return whether `value` is written on the same line as its key, which is true for all but
-    non-empty mappings and lists.
+    """Return whether a value is written on the same line as its YAML key. That is the case for
+    scalars and empty collections.
     """
     return not isinstance(value, Mapping | Sequence) or isinstance(value, str) or not value
 

@@ -111,8 +111,8 @@ class NetworkPlan:
 
     @property
     def books_port(self) -> int:
-        """The books service's port: the one after the nodes' ports, or the one before them if that
-        would exceed 65535.
+        """The books service's port. It follows the nodes' port range, or precedes the range if it
+        would otherwise exceed 65535.
         """
         behind = self.base_port + 2 * self.members + 2
         return behind if behind < 2**16 else self.base_port - 1
@@ -145,8 +145,10 @@ def bank_name(index: int) -> str:
 
 
 def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
-    """Create the network in `plan.folder`, which must be empty or absent. `now_ms` becomes
-    `created_ms` in the genesis document.
+    """Create all files of a new test network in the planned directory, which must be empty or
+    absent.
+
+    `now_ms` becomes `created_ms` in the genesis document.
     """
     invariant(1 <= plan.banks <= BANKS_MAX, "number of banks is out of range", banks=plan.banks)
     plan.folder.mkdir(parents=True, exist_ok=True)

@@ -1,5 +1,5 @@
-"""Prepares a replacement for a validator under a spare id, with new keys, a new double-sign guard
-and its own directory.
+"""Prepares a replacement node for a validator, with new keys, its own directory and a fresh
+double-signing protection file. It uses a spare id: a validator id approved in advance for the bank.
 
 Only the old node's configuration is needed, because its disk may be lost, rolled back or
 compromised. The bank's root account signs the activation separately (`wallet`).
@@ -57,8 +57,10 @@ class PreparedSpare:
 
 
 def _approved(old: NodeConfig, spare: int) -> None:
-    """Raise `OperationalError` if the genesis document assigns this spare id to another bank, so
-    that it could never be activated. Approvals made after genesis are not checked.
+    """Raise `OperationalError` if the genesis document reserves the replacement node's validator id
+    for another bank.
+
+    Such a node could never be activated. Approvals made after genesis are not checked.
     """
     if not old.genesis.is_file():
         return  # also lost; reported later as missing
@@ -113,8 +115,10 @@ def prepare_spare(old: NodeConfig, spare: int, folder: Path, peer_port: int, api
 
 
 def _changed(text: str, settings: Mapping[str, int | str]) -> str:
-    """Return the old configuration with these settings replaced where they are present, and
+    """Return the text of the old node's configuration with the given settings updated and
     everything else unchanged.
+
+    Settings that the old configuration lacks are not added.
     """
     top, table, rest = text.partition("\n[")
     before = tomllib.loads(text)
@@ -153,9 +157,9 @@ def _public_files(settings: NodeConfig) -> Iterator[Path]:
 
 
 def _missing(path: Path) -> tuple[str, ...]:
-    """Return a message for each file that the configuration at `path` refers to but that is
-    missing. This includes peer certificates, without which the node starts but never reaches that
-    peer.
+    """Return an error message for each missing file that a node's configuration refers to.
+
+    This includes peer certificates. Without one, the node starts but never reaches that peer.
     """
     try:
         settings = load_config(path, files=False)

@@ -25,13 +25,17 @@ class MemberKeys:
 
     @property
     def checkpoint_text(self) -> str:
-        """The checkpoint key and its proof, formatted for `members activate-spare`."""
+        """The validator's public key for signing checkpoints and its proof of possession, formatted
+        as an argument of `members activate-spare`.
+        """
         return f"{self.checkpoint_key.hex()}:{self.possession.hex()}"
 
     @property
     def text(self) -> str:
-        """All public keys, formatted for `members change --joining`, where they follow the
-        validator's id, name and participant.
+        """All of the validator's public keys, formatted for the `--joining` option of
+        `members change`.
+
+        In that option they follow the validator's id, name and participant.
         """
         return f"{self.vote_key.hex()}:{self.tls_key_hash.hex()}:{self.checkpoint_text}"
 

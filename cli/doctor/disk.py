@@ -50,8 +50,9 @@ def diagnose_disk(folder: Path, measure: Callable[[Path], list[float]] | None = 
 
 
 def _is_there(folder: Path) -> bool:
-    """Return whether the directory exists and is visible to this user. If not, its parent is most
-    likely on the same disk.
+    """Return whether the directory exists and this user can see it.
+
+    If not, the caller can check its parent, which is most likely on the same disk.
     """
     try:
         return folder.exists()

@@ -136,7 +136,9 @@ def _owners(settings: NodeConfig, uid: int) -> Finding:
 
 
 def _uid(path: Path, gone: int) -> int:
-    """Return a file's owner, or `gone` if the running node has deleted the file in the meantime."""
+    """Return the user id of a file's owner, or the given default if the running node has deleted
+    the file in the meantime.
+    """
     try:
         return path.lstat().st_uid
     except FileNotFoundError:

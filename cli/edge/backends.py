@@ -36,8 +36,8 @@ class Address(HostPort):
         return not _is_ip(self.host) and self.host.lower() != "localhost"
 
     def after(self, ports: int) -> "Address":
-        """Return this address with `ports` added to its port. Raise `OperationalError` if that
-        exceeds 65535.
+        """Return the same host with its port increased by the given offset. Raise
+        `OperationalError` if the port would exceed 65535.
         """
         if self.port + ports > 65_535:
             raise OperationalError(

@@ -116,8 +116,10 @@ def web3(listen: Address, back_ends: Sequence[BackEnd]) -> Service:
 
 
 def configuration(services: Sequence[Service], user: str = "", socket: Path | None = None) -> str:
-    """Return the complete HAProxy configuration. `user` is the user to switch to after starting as
-    root, or empty to not switch. `socket` is the path of the admin socket.
+    """Return the complete HAProxy configuration.
+
+    `user` is the user to switch to after starting as root; if it is empty, HAProxy does not switch.
+    `socket` is the path of the admin socket.
     """
     connections = min(ALL_CONNECTIONS_MAX, sum(_connections(each) for each in services))
     text = _GLOBAL.format(connections=connections, drain=DRAIN_S)

@@ -74,8 +74,9 @@ class HaproxyAdmin:
         self._tell(self._places_of(name), "set server {} state ready")
 
     def _places_of(self, name: str) -> list[str]:
-        """Return the server's `BACKEND/NAME` path in each backend that contains it. `name` may
-        include the service, as in `books/NAME`.
+        """Return a server's `BACKEND/NAME` path in each HAProxy backend that contains it.
+
+        `name` may include the service, as in `books/NAME`.
         """
         servers = [(row["pxname"], row["svname"]) for row in self.servers()]
         service, _, wanted = name.rpartition("/")
@@ -106,5 +107,5 @@ class HaproxyAdmin:
 
 
 def _service_of(proxy: str) -> str:
-    """Return the service of a backend, such as `nodes` for `nodes-ready` and `nodes-alive`."""
+    """Extract the service name from an HAProxy backend name, such as `nodes` from `nodes-ready`."""
     return proxy.partition("-")[0]

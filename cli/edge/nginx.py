@@ -125,8 +125,10 @@ class Site:
 
 
 def configuration(site: Site, books: Sequence[Address], trusted: Path, shown: str) -> str:
-    """Return the complete nginx configuration. `trusted` is the bundle of books service
-    certificates, and `shown` is a host name that all of them cover.
+    """Return the complete nginx configuration.
+
+    `trusted` is the bundle of books service certificates, and `shown` is a host name that all of
+    them cover.
     """
     servers = "".join(f"    server {each} max_fails=2 fail_timeout=5s;\n" for each in books)
     passed = {"Host": "$http_host", "Connection": '""'} | dict.fromkeys(_DROPPED, '""')

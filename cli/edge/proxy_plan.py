@@ -81,8 +81,10 @@ class SitePlan:
 
 
 def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
-    """Build the output of `tallystick network edge nginx`. `trusted` is the path where the books
-    service certificates will be stored.
+    """Build the nginx configuration and the bundle of upstream certificates for
+    `tallystick network edge nginx`.
+
+    `trusted` is the path where the books service certificates will be stored.
     """
     file = _file(network)
     books = NetworkFile.load(file).books
@@ -110,8 +112,10 @@ def _file(network: Path) -> Path:
 
 
 def _web3_backends(addresses: Sequence[str], books: Sequence[BackEnd]) -> tuple[BackEnd, ...]:
-    """Return the web3 backends. Each uses the certificate of the books service on the same host, or
-    else of the one at the same list index.
+    """Return the load balancer backends for the web3 (Ethereum JSON-RPC) servers.
+
+    Each uses the certificate of the books service on the same host, or else of the one at the same
+    list index.
     """
     found = []
     for number, text in enumerate(addresses):

@@ -26,8 +26,8 @@ SIGNED_BEFORE = (
 
 
 def back_up(config: Path, to: Path, token: Path | None, key: str | None, as_json: bool) -> None:
-    """Create a backup in `to` and print a summary. With `token`, fetch the data from the running
-    node.
+    """Back up a node's ledger to a directory and print a summary. If an access token is given, the
+    data is fetched from the running node.
     """
     settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
     try:

@@ -74,11 +74,11 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
 
 
 def add_cosignatures(folder: Path, cosigned: bytes) -> int:
-    """Add a witness's signature lines to the exported checkpoint note, and return how many were
-    new.
+    """Add a transparency log witness's cosignatures to the exported checkpoint file, and return how
+    many were new.
 
-    The lines are not verified here; readers verify them with the keys that they trust. Raise
-    `OperationalError` if the note is for a different checkpoint.
+    The signatures are not verified here; readers verify them with the keys that they trust. Raise
+    `OperationalError` if they are for a different checkpoint.
     """
     file = folder / CHECKPOINT
     try:
@@ -100,8 +100,8 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
 
 
 def _with_lines_of(folder: Path, note: Note) -> Note:
-    """Return `note` with any signature lines, mainly from witnesses, that the directory already has
-    for the same checkpoint.
+    """Return a signed checkpoint with any further signatures that the export directory already has
+    for it. These are mainly cosignatures from external witnesses.
     """
     file = folder / CHECKPOINT
     known = parse_note(file.read_bytes()) if file.exists() else note
@@ -162,8 +162,8 @@ def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
 
 
 def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
-    """Write a tile unless it exists, and return whether it was new. Raise `OperationalError` if the
-    existing tile differs.
+    """Write one tile (a file of transparency log hashes) unless it exists, and return whether it
+    was new. Raise `OperationalError` if the existing tile differs.
     """
     path = folder / tile.path
     try:
@@ -185,8 +185,9 @@ def _replace(path: Path, content: bytes) -> None:
 
 
 def _sweep(folder: Path, size: int) -> None:
-    """Delete partial tiles that full tiles have superseded, as the format allows. The newest are
-    kept for readers with an older checkpoint.
+    """Delete partial transparency log tiles that full tiles have superseded.
+
+    The format allows this. The newest partial tiles are kept for readers with an older checkpoint.
     """
     for tile in tiles_of(size):
         partial = folder / f"{tile.path}.p"

@@ -58,8 +58,9 @@ def keys_named(sources: Sequence[str]) -> Keys:
 def locate_ledger(
     target: Path | None, config: Path | None, genesis: Path | None, opens: Sequence[str] = ()
 ) -> LedgerLocation:
-    """Locate the ledger given on the command line. `opens` lists key sources for a backup. Raise
-    `OperationalError` if something is missing.
+    """Locate the ledger given on the command line, with its genesis document and decryption keys.
+
+    `opens` lists key sources for a backup. Raise `OperationalError` if something is missing.
     """
     if (target is None) == (config is None):
         raise OperationalError(
@@ -118,8 +119,10 @@ def ledger_of(settings: NodeConfig, *, to_read: bool = False) -> Iterator[NodeSt
 
 @contextmanager
 def locked_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
-    """Lock a data directory for reading, and yield its path and the lock. If the directory is not
-    writable, yield a copy instead. Error messages always refer to `folder`.
+    """Lock a node's data directory for reading, and yield its path and the lock. If the directory
+    is read-only, a temporary copy is used instead.
+
+    Error messages always refer to the original directory.
     """
     try:
         held = lock_data_folder(folder)
@@ -146,8 +149,8 @@ def locked_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
 
 @contextmanager
 def opened(place: LedgerLocation) -> Iterator[tuple[NodeStore, Callable[[], WritableStore]]]:
-    """Open a ledger for reading, and yield it with a function that creates an empty temporary
-    database. Temporary files are deleted on exit.
+    """Open a ledger or a backup for reading. Yield it together with a function that creates an
+    empty scratch database, which is deleted on exit.
 
     A backup is first unpacked into a temporary database, which verifies its file hashes; the backup
     itself is never modified. Raise `OperationalError` if a node is using the directory.
@@ -189,8 +192,8 @@ def _in_use_error(folder: Path) -> OperationalError:
 
 
 def guard_record(settings: NodeConfig) -> bytes | None:
-    """Return the double-sign guard's record, or None if the node has never signed or is an
-    observer.
+    """Return the record that a validator keeps of what it has signed, to prevent double signing.
+    Return None if the node has never signed or is an observer.
     """
     if settings.guard is None:
         return None

@@ -28,7 +28,9 @@ DEPTHS = tuple(depth.name.lower() for depth in Depth)
 
 
 def depth_of(text: str, as_json: bool) -> Depth:
-    """Parse a verification depth, or exit with 1 if it is unknown."""
+    """Parse the `--depth` option, which sets how thoroughly the ledger is verified. Exit with 1 if
+    the value is unknown.
+    """
     if text not in DEPTHS:
         fail(as_json, f"--depth must be one of {', '.join(DEPTHS)}; got {text!r}")
     return Depth[text.upper()]
@@ -81,8 +83,9 @@ def verify_archive(
     display: ProgressDisplay,
     as_json: bool,
 ) -> NoReturn:
-    """Verify an archive directory, print the findings, and exit with the corresponding code.
-    `config` belongs to the node whose ledger continues the archive.
+    """Verify an archive of pruned blocks, print the findings, and exit with the corresponding code.
+
+    `config` is the configuration of the node whose ledger continues the archive.
     """
     with ExitStack() as stack:
         if config is not None:

@@ -97,8 +97,10 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
 
 
 def _key_mismatches(settings: NodeConfig) -> Iterator[str]:
-    """Yield a message for each peer whose pinned key differs from the genesis document. A
-    validator's key never changes for a given id, so this check is valid in every epoch.
+    """Yield an error message for each peer whose pinned TLS key differs from the one in the genesis
+    document.
+
+    A validator's key never changes for a given id, so this check is valid in every epoch.
     """
     try:
         listed = {int(member.id): member.tls_key_hash for member in genesis_of(settings).members}
@@ -132,7 +134,9 @@ def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
 
 
 def _id(settings: NodeConfig) -> None:
-    """Check the genesis document and, for a validator, the node's id in it."""
+    """Check that the genesis document loads and, for a validator, that the configured node id is
+    consistent with it.
+    """
     genesis = genesis_of(settings)
     if settings.role == "member":
         check_id(settings, genesis)

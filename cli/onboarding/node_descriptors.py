@@ -68,8 +68,10 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def fingerprint(self) -> str:
-        """The fingerprint that the inviting bank reads out to the new bank. It covers every field,
-        because substituted token keys would also give an attacker access.
+        """A hash of the invitation that the inviting bank reads out to the new bank, to detect
+        tampering.
+
+        It covers every field, because substituted token keys would also give an attacker access.
         """
         said = json.loads(msgspec.json.encode(self))
         text = json.dumps(said, sort_keys=True, separators=(",", ":"))

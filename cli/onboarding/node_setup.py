@@ -204,13 +204,15 @@ def _check_free(genesis: Genesis, invitation: Invitation, wanted: NewNodeSetting
 
 
 def _free(taken: set[int], like: int) -> int:
-    """Return the lowest unused id for the same role as `like`."""
+    """Return the lowest unused node id in the same range (validator or observer) as the given
+    id.
+    """
     return next(each for each in range(OBSERVER_ID_MIN if like >= OBSERVER_ID_MIN else 0, 2**16) if each not in taken)  # fmt: skip
 
 
 def _make_keys(wanted: NewNodeSettings) -> str:
-    """Generate the node's keys, and return the `--joining` value for the governor, or "" for an
-    observer.
+    """Generate a new node's keys. For a validator, return the `--joining` argument with which the
+    network's governor admits it; for an observer, return "".
     """
     keys, joining = wanted.data / "keys", ""
     if wanted.id < OBSERVER_ID_MIN:

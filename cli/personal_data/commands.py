@@ -296,8 +296,8 @@ async def _erase(
 
 
 def _check_request(request: str, marks: Sequence[str]) -> None:
-    """Raise `OperationalError` if the request reference contains the person's name or IBAN, because
-    the certificate is kept permanently.
+    """Raise `OperationalError` if the reference of an erasure request contains the person's name or
+    IBAN. The reference goes into the erasure certificate, which is kept permanently.
     """
     from tallystick.services.personal_data.identifiers import NAME, folded
 
@@ -315,14 +315,20 @@ def _check_request(request: str, marks: Sequence[str]) -> None:
 
 
 def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
-    """Return those of the person's names that also match a person known only by name."""
+    """Return each of a person's names that also belongs to a namesake who is recorded by name only,
+    without an account.
+    """
     from tallystick.services.personal_data.identifiers import NAME
 
     return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
 
 
 async def _find_person(books: "Books", text: str) -> "PersonId":
-    """Return the only person whom `text` identifies, after applying directory corrections."""
+    """Return the one person who matches a search text, or raise `CommandError` if none or several
+    do.
+
+    People who were merged by mistake are first separated according to the payee directory.
+    """
     from tallystick.cli.personal_data.report import ambiguous_person_message
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books.person_separation import apply_corrections

@@ -1,5 +1,5 @@
-"""Draws a chart of a rules replay: the number of payments over time that would have been refused or
-allowed.
+"""Draws a chart of how many past payments, over time, would have been refused or allowed under
+proposed limits.
 """
 
 from collections import Counter

@@ -86,8 +86,9 @@ def replay(
 
 
 def _limits(file: Path, history: Any) -> Any:
-    """Return the limits in a change file. Other entries are ignored, because they do not refuse
-    payments by themselves.
+    """Read the proposed payment limits from a governance change file.
+
+    Other entries are ignored, because they do not refuse payments by themselves.
     """
     from tallystick.wallet.core.change_description import GovernanceState
     from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries

@@ -51,7 +51,7 @@ class Totals:
 
 @dataclass(slots=True)
 class LimitsReplayResult:
-    """The result of a rules replay."""
+    """The result of replaying past payments against proposed limits."""
 
     first: int
     last: int
@@ -67,7 +67,9 @@ class LimitsReplayResult:
     """Number of payments for each verdict, by minute of block time."""
 
     def number(self, verdict: Verdict) -> int:
-        """Return the number of payments with this verdict."""
+        """Return how many replayed payments would have had this result under the proposed
+        limits.
+        """
         return sum(self.minutes[verdict].values())
 
 

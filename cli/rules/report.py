@@ -1,4 +1,6 @@
-"""Formats the result of a rules replay as a JSON document or as a text table."""
+"""Formats the result of replaying past payments against proposed limits, as JSON or as a text
+table.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -67,7 +69,10 @@ def document_of(
 
 
 def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
-    """Format a replay document as lines of text, listing up to `shown_max` payments."""
+    """Format the JSON result of a limits replay as lines of text.
+
+    At most `shown_max` payments are listed.
+    """
     lines = [
         (
             f"blocks {document['from']:,} to {document['to']:,}, {document['began']} to "

@@ -155,8 +155,8 @@ def _closed_folders(service: Service) -> set[Path]:
 
 
 def _check_folders(service: Service, account: Account) -> None:
-    """Raise `OperationalError` if the user would have to own a directory that contains other users'
-    private files.
+    """Raise `OperationalError` if installation would make the service's user the owner of a
+    directory that contains another user's private files.
     """
     own = {*service.private, *service.writable}
     for folder in _closed_folders(service):

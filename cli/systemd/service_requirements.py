@@ -76,8 +76,9 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 
 
 def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
-    """Return the service definition of a validator or observer. If `join` is None, a validator
-    joins from a snapshot unless it is in the genesis document.
+    """Return the systemd service definition of a validator or observer.
+
+    If `join` is None, a validator joins from a snapshot unless it is in the genesis document.
     """
     kind = "observer" if settings.role == "observer" else "node"
     if join is None:
@@ -110,7 +111,9 @@ def backup_task(settings: NodeConfig, node: Service, token: Path, folder: Path) 
 
 
 def tiles_task(settings: NodeConfig, node: Service, token: Path, folder: Path) -> Service:
-    """Return a task that exports the history tiles for a web server every ten minutes."""
+    """Return a scheduled task that exports the ledger's block hashes every ten minutes, as static
+    transparency log files for a web server.
+    """
     command = ("ledger", "export", "--tiles", str(resolve_safely(folder)))
     return _task(settings, node, token, folder, "tiles", command, "*:0/10")
 
@@ -291,7 +294,9 @@ def _key_files(settings: NodeConfig) -> list[Path]:
 
 
 def _runs(kind: str, config: Path) -> tuple[str, ...]:
-    """Return a service's command line. `--json` makes startup errors JSON, like the log."""
+    """Return the command line that starts a service. It includes `--json`, so that startup errors
+    have the same format as the log.
+    """
     return program(), kind, "run", "--json", "--config", str(config)
 
 

@@ -119,8 +119,10 @@ def _give_up(task: "asyncio.Task[tuple[int, Any]]") -> None:
 async def _connect(
     url: str, kinds: Sequence[str], settings: dict[str, str], options: Options
 ) -> tuple[int, Any]:
-    """Connect to one server and return its rank in `kinds` and the connection. Raises
-    `ConnectionError` if its role is not in `kinds`.
+    """Connect to one PostgreSQL server and check that its role, such as primary or standby, is
+    acceptable. Return the role's preference rank and the connection.
+
+    `kinds` lists the acceptable roles, best first. Any other role raises `ConnectionError`.
     """
     import asyncpg  # type: ignore[import-untyped]  # not needed for SQLite
 

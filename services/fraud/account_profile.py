@@ -86,8 +86,8 @@ class AccountActivity(Struct, array_like=True, gc=False):
         )
 
     def buckets_at(self, time_ms: int) -> tuple[Bucket, Bucket]:
-        """Return the mutable hourly and daily buckets for `time_ms`, and drop buckets that have
-        left their window.
+        """Return the hourly and daily totals to update for a payment at this time, and discard
+        totals that are too old to be needed.
         """
         return (
             _bucket(self.hours, time_ms // HOUR_MS, HOURS),
@@ -135,8 +135,9 @@ def counterparties_since(known: Counterparties, since_ms: int) -> int:
 
 
 def new_counterparties_since(known: Counterparties, since_ms: int, first_seen_ms: int) -> int:
-    """Return the number of counterparties first seen after `since_ms`. `first_seen_ms` is when the
-    account itself was first seen.
+    """Count the counterparties that an account first dealt with after a given time.
+
+    `since_ms` is that time, and `first_seen_ms` is when the account itself was first seen.
     """
     if first_seen_ms > since_ms:  # the account is so new that all of them are new
         return len(known)

@@ -64,15 +64,16 @@ class ScoreAttester:
         return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
 
     def signed(self, payment: ObservedPayment) -> ScoredPayment | None:
-        """Return the score that was signed for a payment that has now been ordered, if it is still
-        cached.
+        """Return the fraud score that was signed for a payment before it reached the ledger, or
+        None if it is no longer cached.
         """
         found = self._said.get((payment.payer, payment.digest_end))
         return None if found is None or found.until_ms < payment.time_ms else found.scored
 
     def say(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
-        """Sign and return a score attestation. Its validity starts at the scored payment's time, so
-        the local clock is irrelevant.
+        """Sign a payment's fraud score, and return it as an encoded attestation transaction.
+
+        Its validity starts at the scored payment's time, so the local clock is irrelevant.
         """
         draft = attest(
             self._terms,

@@ -62,7 +62,9 @@ class FraudConfig:
 
     @property
     def keys(self) -> dict[str, bytes]:
-        """The public keys in `people`, decoded to bytes."""
+        """The public keys of the people who may sign model decisions, such as approvals, by
+        name.
+        """
         return {name: bytes.fromhex(key) for name, key in self.people.items()}
 
 
@@ -93,8 +95,10 @@ def open_ledger(config: FraudConfig) -> Books:
 
 
 def _normalize(document: dict[str, Any]) -> dict[str, Any]:
-    """Normalize values that have several accepted spellings: "75 %" as in limits.toml, and hex with
-    a 0x prefix or in upper case.
+    """Normalize settings that can be written in several ways: a percentage such as "75 %", and hex
+    with a 0x prefix or in upper case.
+
+    Percentages are written as in limits.toml.
     """
 
     def digits(text: object) -> object:

@@ -79,8 +79,8 @@ def feature_distributions(rows: Sequence[Features]) -> FeatureDistributions:
 
 
 def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[DriftedFeature, ...]:
-    """Return the features whose distribution in `rows` has drifted from `spread`, largest drift
-    first.
+    """Return the features whose distribution in recent payments has drifted from that in the
+    training data, largest drift first.
     """
     if not spread or len(rows) < DRIFT_SAMPLE_MIN:
         return ()

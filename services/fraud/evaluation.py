@@ -113,7 +113,7 @@ def by_rules(rows: Sequence[Features]) -> list[int]:
 
 
 def by_amount(rows: Sequence[Features]) -> list[int]:
-    """Rank payments by amount relative to the payer's limit. This baseline exposes a data generator
-    whose amounts leak the labels.
+    """Rank payments by amount relative to the payer's limit. If this trivial baseline performs
+    well, the synthetic data gives fraud away by amount alone.
     """
     return [row.amount_of_limit for row in rows]

@@ -21,7 +21,9 @@ View = Callable[[bytes], int]
 
 
 def supervisor(_: bytes) -> int:
-    """Assign every account to the same viewer, the supervisor."""
+    """Map every account to the same viewer, which models a supervisor who sees all banks'
+    payments.
+    """
     return 0
 
 
@@ -36,8 +38,10 @@ VIEWS: Final[dict[str, View]] = {"supervisor": supervisor, "one bank of four": o
 def examples_seen(
     days: Iterable[LabelledPayment], view: View, is_wanted: Callable[[LabelledPayment], bool]
 ) -> Iterator[Example]:
-    """Yield an example for each payment that `is_wanted` selects, with features computed from what
-    the payer's viewer can see. Other payments only add to the history.
+    """Yield a labelled example for each selected payment. Its features use only the history that
+    the evaluating party (the supervisor or the payer's bank) can see.
+
+    Payments that `is_wanted` does not select only add to the history.
     """
     memories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
     for each in days:

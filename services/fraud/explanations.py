@@ -15,8 +15,9 @@ REASONS_MAX: Final = 5
 
 
 def reasons_for(features: Features, weights: Sequence[float]) -> tuple[Reason, ...]:
-    """Return up to `REASONS_MAX` reasons for a score, strongest first. `weights` comes from
-    `models.score_scale.Model.weights`.
+    """Return the main reasons for a payment's fraud score in plain language, strongest first.
+
+    There are at most `REASONS_MAX`. `weights` comes from `models.score_scale.Model.weights`.
     """
     weight = dict(zip(NAMES, weights, strict=True))
     topics = [(sum(weight[name] for name in names), words) for names, words in _TOPICS]

@@ -144,8 +144,8 @@ class PaymentHistory:
         self._forget()
 
     def part(self, payment: ObservedPayment) -> "PaymentHistory":
-        """Return a copy of the payer's history, to which payments can be added without affecting
-        this object.
+        """Return an independent copy of the payer's history, to which payments that are not on the
+        ledger yet can be added.
         """
         found = PaymentHistory()
         found.position, found.time_ms = self.position, self.time_ms
@@ -155,24 +155,33 @@ class PaymentHistory:
         return found
 
     def features_after(self, part: "PaymentHistory", payment: ObservedPayment) -> Features:
-        """Compute features like `features`, but take the payer's history from `part`."""
+        """Compute a payment's features from a separate copy of the payer's history and this
+        object's history of the payee.
+
+        The copy comes from the method `part`.
+        """
         return _compare(
             payment, part._past(payment.payer, payment), self._past(payment.payee, payment)
         )
 
     def forget_payee(self, payment: ObservedPayment) -> None:
-        """Drop the payee's history, so that a copy made by `part` holds only the payer."""
+        """Remove the history of a payment's payee. This keeps a temporary copy of one payer's
+        history from collecting other accounts.
+        """
         if payment.payee != payment.payer:
             self._pasts.pop(_key(payment.payee, payment), None)
 
     def dump(self) -> bytes:
-        """Serialize the history for `restored`."""
+        """Serialize the payment history, so that it can be loaded after a restart."""
         return _ENCODER.encode(_Dump(VERSION, self.position, self.time_ms, dict(self._pasts)))
 
     @classmethod
     def restored(cls, dumped: bytes) -> "PaymentHistory":
-        """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or has
-        another feature version; the caller must then reread the ledger.
+        """Load a payment history that `dump` serialized.
+
+        Raises:
+            OperationalError: The data is invalid or has another feature version. The caller must
+                then reread the ledger.
         """
         try:
             dump = _DECODER.decode(dumped)

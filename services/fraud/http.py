@@ -21,12 +21,17 @@ class FraudHttpServer(HealthServer):
     def __init__(
         self, progress: FraudServiceStatus, answers: ScoreRequestHandler | None, listen: str
     ) -> None:
-        """Create the server. `answers` is None if the service has no signing key."""
+        """Create the fraud service's HTTP server.
+
+        `answers` handles scoring requests. It is None if the service has no signing key.
+        """
         super().__init__(listen, progress, REQUEST_BYTES_MAX)
         self._progress, self._answers = progress, answers
 
     def readiness(self) -> tuple[list[str], dict[str, object]]:
-        """Return why the service is not following the books database, and the height reached."""
+        """Return the reasons why the service is not ready, if any, and the block height that it has
+        processed.
+        """
         return self._progress.missing, {"height": self._progress.height}
 
     def app(self) -> web.Application:
@@ -36,8 +41,8 @@ class FraudHttpServer(HealthServer):
         return app
 
     async def _asked(self, request: web.Request) -> web.Response:
-        """Handle a msgpack-encoded `Question` and respond with signed attestations, possibly fewer
-        than requested.
+        """Handle a node's msgpack-encoded request to score payments, and respond with signed
+        scores. Some payments may be left unscored.
         """
         if self._answers is None or not self._progress.is_level:
             why = (

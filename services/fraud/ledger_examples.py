@@ -1,5 +1,5 @@
-"""Builds training examples from real payments in the books database, labelled with officers'
-dispositions.
+"""Builds training examples from real payments in the books database. The labels come from officers'
+decisions on fraud alerts (dispositions).
 
 A payment that raised no alert is labelled legitimate. An alert without a disposition has no label,
 so it is excluded along with the payer's other payments of that day. No bank contributes more
@@ -65,8 +65,11 @@ def read_alert_labels(look: ReadSnapshot) -> AlertLabels:
 
 
 def _limit_per_bank(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
-    """Keep all of the supervisor's dispositions, and each bank's newest ones up to the combined
-    count of all others (at least `BANK_QUOTA_MIN`).
+    """Limit how many fraud labels each bank contributes, so that no single bank can dominate the
+    training data.
+
+    A bank keeps its newest labels, up to the combined count of all other sources or
+    `BANK_QUOTA_MIN`, whichever is larger. All of the supervisor's labels are kept.
     """
     given, taken, found = Counter(house for house, _ in words.values()), Counter[int](), {}
     for position in sorted(words, reverse=True):
@@ -97,8 +100,8 @@ async def examples_in(books: Books) -> list[Example]:
 
 
 def interleave_examples(practised: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
-    """Interleave synthetic and ledger examples over the same time span, so that training holds out
-    the last quarter of each set.
+    """Spread the real training examples evenly over the time span of the synthetic ones. The last
+    quarter, which training holds out, then contains a quarter of each set.
     """
     moved = (
         replace(each, time_ms=practised[at * len(practised) // len(ledger)].time_ms)

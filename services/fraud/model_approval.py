@@ -78,8 +78,8 @@ class ApprovalState(Struct, frozen=True):
 
     @property
     def running(self) -> str | None:
-        """The active model, or None if no model is approved and the online model is used
-        instead.
+        """The name of the approved model that is in use. None if no model is approved, in which
+        case the unsupervised online model scores payments.
         """
         return self.approved[-1] if self.approved else None
 
@@ -108,8 +108,12 @@ class DecisionLogReader:
         self._now = ApprovalState()
 
     def now(self) -> ApprovalState:
-        """Return the current approval state, like `standing`. Also raise `OperationalError` if a
-        previously read decision has changed or disappeared.
+        """Read any new entries in the decision log, and return the current approval state of the
+        models.
+
+        Raises:
+            OperationalError: The log is invalid, as in `read_approval_state`, or a previously read
+                decision has changed or disappeared.
         """
         lines, known = _lines(self._models / FILE), len(self._read)
         if list(lines[:known]) != list(self._read):
@@ -170,8 +174,11 @@ def decide(
     signer: Key,
     trusted: str = "",
 ) -> ApprovalState:
-    """Sign a decision, append it to the log, and return the new approval state. Raise
-    `OperationalError` if `by` is not allowed to make it.
+    """Sign a decision about a model, such as an approval or a rollback, append it to the decision
+    log, and return the new approval state.
+
+    Raises:
+        OperationalError: The person named in `by` is not allowed to make this decision.
     """
     check_signer(people, by, signer)
     with _exclusive_lock(models):

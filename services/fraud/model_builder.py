@@ -56,7 +56,9 @@ class DatasetSize(Struct, frozen=True):
 
 
 def synthetic_examples(size: DatasetSize, seed: int) -> list[Example]:
-    """Generate training examples from synthetic towns, in chronological order."""
+    """Generate training examples from the payments of simulated customer populations, in
+    chronological order.
+    """
     if seed + size.towns > EVALUATION_SEED:
         raise ValueError(
             "these random seeds are reserved for evaluation data and cannot be used for training; "
@@ -92,8 +94,8 @@ def make_model(models: Path, examples: Sequence[Example], source: str, size: Dat
 def evaluate_model(
     model: TrainedTrees, size: DatasetSize, seed: int = EVALUATION_SEED
 ) -> list[EvaluationResult]:
-    """Evaluate a model against the rule and amount baselines, and against the half-space trees if
-    the data set is large enough for them.
+    """Compare a trained model with baselines that rank payments by fixed rules or by amount. If the
+    data set is large enough, also compare it with the unsupervised model (half-space trees).
     """
     return _evaluate(model, size, seed, with_trees=size.days * size.people >= TREES_DAYS_MIN)
 
@@ -101,7 +103,9 @@ def evaluate_model(
 def _evaluate(
     model: TrainedTrees, size: DatasetSize, seed: int, *, with_trees: bool
 ) -> list[EvaluationResult]:
-    """Run the evaluation on towns that are unique to `seed` and never used in training."""
+    """Evaluate a model on simulated customer populations that are derived from the seed and never
+    used in training.
+    """
 
     def rankings_in(stage: EvaluationTown) -> dict[str, Rank]:
         fixed: dict[str, Rank] = {MODEL: model.scores, RULES: by_rules, AMOUNT: by_amount}
@@ -112,8 +116,8 @@ def _evaluate(
 
 
 def trees_of(stage: EvaluationTown) -> Rank:
-    """Return a ranking by half-space trees that were trained on the town's history only, not on the
-    evaluation period.
+    """Train the unsupervised model (half-space trees) on the simulated payments before the
+    evaluation period, and return a function that scores payments with it.
     """
     watch = PaymentScorer()
     for each in stage.life:

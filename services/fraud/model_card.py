@@ -14,8 +14,8 @@ _Comparisons = dict[tuple[str, str], dict[str, EvaluationResult]]
 
 
 def format_results(lines: Iterable[EvaluationResult]) -> str:
-    """Return evaluation results as Markdown: a table by payment, a table by fraud case, and a list
-    of where another ranking beats the model.
+    """Format a model's evaluation results as Markdown: detection rates per payment and per fraud
+    incident, and a list of where a baseline beats the model.
     """
     rivals: _Comparisons = defaultdict(dict)
     for line in lines:
@@ -56,8 +56,8 @@ def _by_cases(rivals: _Comparisons) -> Iterator[Sequence[str]]:
 
 
 def _losses(rivals: _Comparisons) -> Iterator[str]:
-    """Yield one sentence for each group or pattern in which another ranking detects more fraud than
-    the model.
+    """Yield a sentence for each fraud pattern, or group of patterns, in which a baseline detects
+    more fraud than the model.
     """
     for (view, group), lines in rivals.items():
         model = lines[MODEL]

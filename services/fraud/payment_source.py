@@ -105,8 +105,9 @@ def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> Paym
 
 
 def poll_payments(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:
-    """Return the next payments like `payments_after`, or None, at a tenth of the cost, if there is
-    no new block.
+    """Return the next batch of payments after a ledger position, or None if there is no new block.
+
+    Finding no new block costs a tenth as much as a call to `payments_after`.
     """
     is_all = position >= last_position_in(look.as_of.height)
     return None if is_all else payments_after(look, position, payments_max)
@@ -131,7 +132,9 @@ class Payer(NamedTuple):
 
 
 def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
-    """Return the bank and tier of each account in `wanted` that exists in the books database."""
+    """Look up these accounts in the books database, and return the bank and limit tier of each one
+    that exists.
+    """
     accounts = look.tables.accounts.c
     rows = look.connection.execute(
         select(accounts.account, accounts.participant, accounts.tier).where(
@@ -144,8 +147,9 @@ def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
 def _tier_then(
     look: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
-    """Return a SQL expression for the payer's tier at the time of the payment: the value before the
-    first later change.
+    """Return a SQL expression for the limit tier that the payer had at the time of the payment.
+
+    That is the tier before the first later change, or the current tier if it has not changed since.
     """
     tiers = look.tables.tiers.c
     before = (

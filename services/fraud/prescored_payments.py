@@ -72,8 +72,8 @@ class InFlightPayments:
         return found
 
     def ordered(self, payment: ObservedPayment) -> None:
-        """Stop tracking a payment that has reached `PaymentHistory`, and invalidate the cached history of
-        both its accounts.
+        """Stop tracking an in-flight payment once it has been read from the ledger, and invalidate
+        the cached histories of its payer and payee.
         """
         if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
             theirs.part = None

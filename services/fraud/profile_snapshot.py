@@ -33,8 +33,10 @@ def save_state(path: Path, network: bytes, watch: PaymentScorer) -> None:
 
 
 def load_state(path: Path, network: bytes, until: int) -> PaymentScorer:
-    """Load the saved scoring state, or return an empty one if the file is unusable. State beyond
-    `until`, the last recorded position, is discarded because it would skip payments.
+    """Load the saved scoring state, or return an empty state if the file is missing or unusable.
+
+    `until` is the ledger position up to which the database has recorded scores. A state that is
+    ahead of it is discarded, because resuming from there would skip payments.
     """
     try:
         content = path.read_bytes()

@@ -43,8 +43,10 @@ def models_in(folder: Path) -> ModelLoader:
 
 
 async def replay(books: Books, loads: ModelLoader) -> FraudReplayResult:
-    """Rescore the ledger and compare the result with the recorded digests. If recorded ranges
-    overlap, only the first is compared.
+    """Score all past payments again, and check the results against the hashes that were recorded
+    during live scoring.
+
+    Each hash covers a range of payments. If recorded ranges overlap, only the first is compared.
     """
     recorded: list[ScoredRange] = []
     for each in await books.database.read(stretches):
@@ -64,7 +66,9 @@ async def replay(books: Books, loads: ModelLoader) -> FraudReplayResult:
 
 
 class _Rescorer:
-    """Recomputes the digest of each recorded range."""
+    """Scores past payments again, and recomputes the hash of the scores for each recorded range of
+    payments.
+    """
 
     def __init__(self, recorded: Sequence[ScoredRange], loads: ModelLoader) -> None:
         self.tallies = [ScoreDigest(each.after, each.model) for each in recorded]

@@ -1,9 +1,10 @@
-"""Evaluates rankings on fraud cases in synthetic towns that were not used for training.
+"""Measures how well fraud models and baselines detect fraud in simulated customer populations
+(towns) that were not used for training.
 
 The data is split by account, because the towns differ from the training towns. It is also split by
 time: each town first runs for as long as a training town, and only the days after that are
-evaluated. To keep fraud rare, a town's cases are divided into rounds, each with all legitimate
-payments, a few cases, and its own alerts.
+evaluated. To keep fraud rare, a town's fraud cases are divided into rounds, each with all
+legitimate payments, a few cases, and its own alerts.
 
 This method does not cover legitimate payments that look anomalous only because of an earlier fraud
 case.
@@ -57,7 +58,9 @@ class PatternDetections(Struct, frozen=True):
 
 
 class EvaluationResult(Struct, frozen=True):
-    """The evaluation result of one ranking, for one view and pattern group."""
+    """How well one model or baseline detected one group of fraud patterns, with the data visible to
+    either the supervisor or a bank.
+    """
 
     view: str
     """Whose view is evaluated: the supervisor's or one bank's."""
@@ -71,7 +74,9 @@ class EvaluationResult(Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Tally:
-    """Running totals for one ranking and pattern group."""
+    """Running totals of payments, alerts and detected fraud, for one model or baseline and one
+    group of fraud patterns.
+    """
 
     payments: int = 0
     fraud: int = 0
@@ -87,8 +92,8 @@ class _Tally:
         view: View,
         rank: Rank,
     ) -> None:
-        """Rank one round's fraud cases among the legitimate payments, and add the results to the
-        totals.
+        """Rank a few simulated fraud incidents together with all legitimate payments, and add the
+        resulting alerts and detections to the totals.
         """
         marks, banks = usual
         fraud = [each for case in cases for each in case]
@@ -118,8 +123,8 @@ def evaluate_rankings(
     people: int,
     rankings_in: Callable[[EvaluationTown], Mapping[str, Rank]],
 ) -> list[EvaluationResult]:
-    """Evaluate the rankings in the named towns, and return one result per view, pattern group and
-    ranking.
+    """Evaluate each model or baseline on simulated customer populations. Return one result for each
+    combination of method, group of fraud patterns, and viewpoint (supervisor or bank).
     """
     tallies: defaultdict[tuple[str, str, str], _Tally] = defaultdict(_Tally)
     at_once = max(1, round(days * people / DAYS_A_CASE))
@@ -145,8 +150,8 @@ def evaluate_rankings(
 def _generate_cases(
     stage: EvaluationTown, patterns: Mapping[str, Pattern], at_once: int
 ) -> list[list[LabelledPayment]]:
-    """Generate cases from each pattern in turn, each merged with the legitimate payments of its
-    accounts.
+    """Generate simulated fraud incidents from each pattern in turn. Each is merged with the
+    legitimate payments of the accounts involved.
     """
     return [
         stage.around(stage.case(name, pattern, number))

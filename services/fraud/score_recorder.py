@@ -40,8 +40,10 @@ class RecordedScoresLost(Exception):
 
 
 class ScoredRange(Struct, frozen=True):
-    """The digest of the scores that one model gave to a range of payments; a row of
-    `fraud_tables.STRETCHES`.
+    """A range of payments that one model scored, with a hash of the scores so that a replay can
+    verify them.
+
+    It is stored as a row of `fraud_tables.STRETCHES`.
     """
 
     after: int
@@ -52,8 +54,8 @@ class ScoredRange(Struct, frozen=True):
 
 
 class ScoreDigest:
-    """Accumulates a digest of the features and scores from one model, starting after a given
-    position.
+    """A running hash of the features and scores that one model produced for consecutive
+    payments.
     """
 
     def __init__(self, after: int, model: bytes) -> None:
@@ -63,14 +65,16 @@ class ScoreDigest:
         self._digest = sha256()
 
     def add(self, scores: Iterable[ScoredPayment], until: int) -> None:
-        """Add scores to the digest and advance its end position to `until`."""
+        """Add scores to the running hash, and extend the range that it covers to the given ledger
+        position.
+        """
         for each in scores:
             self._digest.update(_ENCODER.encode((each.payment.position, each.features, each.score)))
             self.payments += 1
         self.until = until
 
     def stretch(self) -> ScoredRange:
-        """Return the range and digest accumulated so far."""
+        """Return the range of payments scored so far, with the hash of their scores."""
         return ScoredRange(self.after, self.until, self.model, self.payments, self._digest.digest())
 
 
@@ -78,8 +82,11 @@ class ResultBuffer:
     """Alerts and score digests that have not yet been written to the database."""
 
     def __init__(self, until: int, high_from: int) -> None:
-        """Create an empty buffer. Payments up to position `until` are already scored. `high_from`
-        is the alert threshold in basis points.
+        """Create an empty buffer of scoring results.
+
+        Args:
+            until: The ledger position up to which payments are already scored.
+            high_from: The alert threshold, in basis points.
         """
         self.until = self.written_until = until
         self.notices: list[dict[str, Any]] = []
@@ -91,7 +98,9 @@ class ResultBuffer:
         self._in_hour = Counter[bytes]()
 
     def count(self, scores: Sequence[ScoredPayment], model: bytes, until: int) -> None:
-        """Add the scores that `model` gave up to position `until` to the current digest."""
+        """Add a batch of scores to the running hash that a replay later verifies, and advance the
+        ledger position scored so far.
+        """
         tally = self._tally
         if tally is None or tally.model != model or tally.payments >= SCORED_RANGE_MAX:
             tally = self._tally = ScoreDigest(self.until, model)
@@ -109,8 +118,9 @@ class ResultBuffer:
         return is_high
 
     def explain(self) -> bool:
-        """Compute the reasons for one queued alert, which costs as much as ten scores. Return False
-        if none were left.
+        """Compute the explanation for one queued fraud alert, or return False if none is waiting.
+
+        An explanation takes as long as scoring ten payments.
         """
         if not self._unexplained:
             return False

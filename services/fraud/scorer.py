@@ -82,8 +82,10 @@ class PaymentScorer:
         return found
 
     def take_all(self, payments: Sequence[ObservedPayment]) -> list[ScoredPayment]:
-        """Process ordered payments and return the scores of the new ones. A payment's own outcome
-        never affects its score.
+        """Add payments from the ledger to the account history, and return their fraud scores.
+
+        A held payment is not scored again when it is released. A payment's own outcome never
+        affects its score.
         """
         compared, found = [], list[ScoredPayment]()
         for payment in payments:
@@ -108,8 +110,9 @@ class PaymentScorer:
         return next(iter(self.take_all([payment])), None)
 
     def remember(self, payment: ObservedPayment) -> None:
-        """Process a payment without scoring it. The resulting history and online model are the same
-        as after `take`.
+        """Update the account history and the online model with a payment, without scoring it.
+
+        The resulting state is the same as after `take`.
         """
         if payment.went.is_new and (trees := self.trees[payment.bank]).wants(payment.time_ms):
             trees.learn(self.memory.features(payment), payment.time_ms)
@@ -122,14 +125,18 @@ class PaymentScorer:
         return () if self.model is None else drifted(self.model.spread, self._last)
 
     def dump(self) -> bytes:
-        """Serialize the account history and the online models for `restored`."""
+        """Serialize the account history and the online models, so that they can be loaded after a
+        restart.
+        """
         trees = {bank: each.dump() for bank, each in sorted(self.trees.items())}
         return msgspec.msgpack.encode((self.memory.dump(), trees))
 
     @classmethod
     def restored(cls, dumped: bytes) -> "PaymentScorer":
-        """Deserialize the output of `dump`, with no trained model set. Raise `OperationalError` if
-        it is invalid or has another feature version.
+        """Load a scorer that `dump` serialized. No trained model is selected yet.
+
+        Raises:
+            OperationalError: The data is invalid or has another feature version.
         """
         try:
             memory, trees = msgspec.msgpack.decode(dumped, type=tuple[bytes, dict[int, bytes]])

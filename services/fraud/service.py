@@ -60,8 +60,10 @@ log = structlog.get_logger("fraud")
 
 
 def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> int:
-    """Run the fraud service until SIGTERM and return the exit code. `signer` is the key of the
-    account with the `score` role. `ready` is called with the listening address.
+    """Run the fraud service until SIGTERM and return the exit code.
+
+    `signer` is the key of the account with the `score` role. `ready` is called with the listening
+    address.
     """
     sys.setswitchinterval(SWITCH_S)
 

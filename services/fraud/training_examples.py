@@ -29,8 +29,10 @@ class Example(Struct, frozen=True, array_like=True):
 def examples_of(
     days: Iterable[LabelledPayment], sees: Callable[[ObservedPayment], bool] = lambda _: True
 ) -> Iterator[Example]:
-    """Yield an example for each payment in ledger order, with the features that the live service
-    would compute. `sees` selects the payments visible to the observer.
+    """Yield a labelled training example for each payment in ledger order, with the features that
+    the live service would compute.
+
+    Payments for which `sees` returns False are ignored, as if they were not visible.
     """
     memory = PaymentHistory()
     for each in days:

@@ -21,8 +21,11 @@ class BooksSource:
         self._is_known = False
 
     async def after(self, place: Place, payments_max: int) -> EventBatch:
-        """Return the events after `place`. Raise `OperationalError` if the database is not
-        initialized yet, or `WrongNetwork` if it belongs to another network.
+        """Return the next batch of payment events after a ledger position.
+
+        Raises:
+            OperationalError: The database is not initialized yet.
+            WrongNetwork: The database belongs to another network.
         """
         await self._know()
         return await self._books.ask(events_after, self._wanted, place, payments_max)

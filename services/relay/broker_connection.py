@@ -111,8 +111,9 @@ _ERROR_MESSAGES: Final = {
 
 
 def describe_kafka_error(error: BaseException, topic: str, said: str) -> str:
-    """Return a message for the operator that describes a Kafka error. `said` is aiokafka's latest
-    warning.
+    """Return a message for the operator that describes a Kafka error.
+
+    `said` is aiokafka's latest warning.
     """
     if isinstance(error, TimeoutError):
         return f"the Kafka request timed out{_more(said)}"

@@ -1,5 +1,5 @@
-"""The relay's position, which is stored in a companion Kafka topic in the same transaction as the
-events.
+"""Tracks the ledger position up to which the relay has published events. It is stored in a
+companion Kafka topic, in the same transaction as the events.
 
 This module decides where a relay resumes, and detects a topic that does not match the relay's
 configuration.
@@ -18,7 +18,7 @@ KEY: Final = b"position"
 
 
 class Position(msgspec.Struct, frozen=True):
-    """One record in the position topic."""
+    """A checkpoint, stored in Kafka, of how far into the ledger the relay has published events."""
 
     network: str
     """Hash of the genesis document, in hex."""
@@ -61,7 +61,9 @@ class RelayIdentity:
     relay: str
 
     def at(self, place: Place, events: int) -> Position:
-        """Return the position record for `events` events published up to `place`."""
+        """Build the checkpoint record for a ledger position and the total number of events
+        published up to it.
+        """
         return Position(
             self.network,
             self.participant,
@@ -73,12 +75,13 @@ class RelayIdentity:
         )
 
     def beginning(self, found: TopicState, height: int | None) -> Position:
-        """Return the position from which to resume. `height` is the operator's starting height for
-        a new topic, or None for the first block.
+        """Return the ledger position from which to resume publishing to a topic.
+
+        `height` is the operator's starting height for a new topic, or None for the first block.
 
         Raises:
-            Misplaced: The topic belongs to another network or other accounts, or either the events
-                or the position are missing and `height` is None.
+            RelayMisconfigured: The topic belongs to another network or other accounts, or either
+                the events or the position are missing and `height` is None.
         """
         last = found.position
         if last is not None:

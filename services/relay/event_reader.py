@@ -48,7 +48,9 @@ class EventFilter:
     """True if the audience is the accounts' banks, False if it is the account holders."""
 
     def shown(self, leg: int) -> frozenset[PaymentDetail]:
-        """Return the payment details that the audience may see for this leg."""
+        """Return which payment details the topic's consumers may see in the payer's or the payee's
+        event.
+        """
         if self.for_bank:
             return VISIBLE_DETAILS[ViewerSide.PAYER_BANK if leg == PAYER else ViewerSide.PAYEE_BANK]
         return VISIBLE_DETAILS[ViewerSide.PAYER if leg == PAYER else ViewerSide.PAYEE]

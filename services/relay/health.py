@@ -48,8 +48,10 @@ class RelayHttpServer(HealthServer):
     def __init__(
         self, progress: RelayStatus, listen: str, newest: Callable[[], Awaitable[AsOf]]
     ) -> None:
-        """Create the server. `listen` is `HOST:PORT`, or empty to disable it. `newest` fetches the
-        latest block from the books database, which a blocked relay does not poll.
+        """Create the relay's monitoring server.
+
+        `listen` is `HOST:PORT`, or empty to disable it. `newest` fetches the latest block from the
+        books database, which a blocked relay does not poll.
         """
         super().__init__(listen, RelayCollector(progress))
         self._progress = progress

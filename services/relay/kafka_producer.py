@@ -147,8 +147,10 @@ class KafkaTopic:
         await producer.commit_transaction()
 
     def _batches(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
-        """Group messages into aiokafka batches by partition. Records are stamped with the current
-        time, because with block times, retention would delete old events immediately.
+        """Group messages into aiokafka batches by partition.
+
+        Records are stamped with the current time. If they had their block's time, Kafka's retention
+        would delete old events immediately.
         """
         new = self._producer.create_batch
         found: dict[int, list[Any]] = defaultdict(lambda: [new()])
@@ -201,8 +203,11 @@ class KafkaTopic:
         return value
 
     async def _check_for_successor(self) -> None:
-        """Wait up to `FENCED_S` for another relay to write its name, and raise `RelayReplaced` if one
-        does. Without this wait, two relays could fence each other forever.
+        """Wait briefly to see whether another relay has taken over the topic, and raise
+        `RelayReplaced` if so.
+
+        The other relay has up to `FENCED_S` to write its name. Without this wait, two relays could
+        fence each other forever.
         """
         end_s = time.monotonic() + FENCED_S
         while time.monotonic() < end_s:

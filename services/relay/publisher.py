@@ -110,9 +110,11 @@ class Relay:
     _written_s: float = 0.0
 
     async def run(self, once: bool = False) -> None:
-        """Publish events until `ending` is set or, with `once`, until all events that existed at
-        the start are published. May raise `WrongNetwork`, `RelayMisconfigured` or
-        `RelayReplaced`.
+        """Publish events to the topic until the relay is told to stop, reconnecting after temporary
+        Kafka failures.
+
+        Setting `ending` stops it. With `once`, it stops when all events that existed at the start
+        are published. May raise `WrongNetwork`, `RelayMisconfigured` or `RelayReplaced`.
         """
         while not self.ending.is_set():
             try:

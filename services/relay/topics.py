@@ -19,8 +19,10 @@ DAY_MS: Final = 86_400_000
 
 
 def entries_settings(config: RelayConfig) -> dict[str, str]:
-    """Return the settings for the event topic. Without them, Kafka's default retention (normally
-    seven days) would delete events, and balances computed from the topic would be wrong.
+    """Return the retention settings for the Kafka event topic.
+
+    Without them, Kafka's default retention (normally seven days) would delete events, and balances
+    computed from the topic would be wrong.
     """
     keep_ms = config.keep_days * DAY_MS or -1
     return {"cleanup.policy": "delete", "retention.ms": str(keep_ms), "retention.bytes": "-1"}

@@ -64,7 +64,9 @@ class OnlineTrees:
         """Cache of raw scores, which do not change within a window."""
 
     def wants(self, time_ms: int) -> bool:
-        """Return whether a payment at `time_ms` would be learned under the rate limit."""
+        """Return whether the model would learn from a payment at this time. It learns from a
+        limited number of payments per second.
+        """
         is_full = time_ms // 1_000 == self._second and self._in_second >= LEARNED_PER_S
         return self._scale is None or not is_full
 
@@ -104,7 +106,7 @@ class OnlineTrees:
         ]
 
     def dump(self) -> bytes:
-        """Serialize the learned state for `restored`."""
+        """Serialize what the model has learned, so that it can be loaded after a restart."""
         masses = [(node.l_mass, node.r_mass) for node in self._nodes()]
         known = _Learned(
             DIGEST, self._trees.counter, self._trees._first_window, masses, self._seen, self._scale,
@@ -114,8 +116,10 @@ class OnlineTrees:
 
     @classmethod
     def restored(cls, dumped: bytes) -> "OnlineTrees":
-        """Deserialize the output of `dump`. Raise `OperationalError` if it is invalid or was saved
-        with different settings.
+        """Load a model that `dump` serialized.
+
+        Raises:
+            OperationalError: The data is invalid or was saved with different settings.
         """
         found = cls()
         try:

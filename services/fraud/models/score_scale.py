@@ -1,5 +1,5 @@
-"""Defines the score scale that all models share: how rarely a legitimate payment looks this
-anomalous.
+"""Defines the fraud score scale that all models share. The higher a score, the rarer it is for a
+legitimate payment to look this anomalous.
 
 50 % means one in a hundred, 75 % one in a thousand, and 100 % one in ten thousand or fewer. A score
 threshold therefore determines how many legitimate payments officers review per day, and keeps its

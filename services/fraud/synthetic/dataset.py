@@ -34,8 +34,10 @@ def generate_payments(
     patterns: Mapping[str, Pattern] = TRAINING_PATTERNS,
     cases_a_day: float = 1.5,
 ) -> list[LabelledPayment]:
-    """Generate a synthetic town and return its payments in ledger order, with an average of
-    `cases_a_day` fraud cases per day.
+    """Simulate a population of customers and businesses, and return their labelled payments,
+    legitimate and fraudulent, in ledger order.
+
+    `cases_a_day` is the average number of fraud incidents per day.
     """
     dice = Random(seed)
     town = generate_town(dice, f"practice {seed}", people, days)
@@ -45,8 +47,8 @@ def generate_payments(
 def days_in(
     dice: Random, town: Town, days: int, patterns: Mapping[str, Pattern], cases_a_day: float
 ) -> list[LabelledPayment]:
-    """Generate the payments of `town` in ledger order. If `patterns` is empty, there is no
-    fraud.
+    """Simulate a population's payments for a number of days, and return them in ledger order. Fraud
+    is included only if fraud patterns are given.
     """
     moves: list[tuple[PaymentAttempt, str]] = []
     for day in range(days):
@@ -62,7 +64,9 @@ def days_in(
 def ordered(
     dice: Random, town: Town, moves: Iterable[tuple[PaymentAttempt, str]]
 ) -> list[LabelledPayment]:
-    """Convert payment attempts and their pattern labels into payments in ledger order."""
+    """Convert simulated payment attempts into labelled payments in ledger order, assigning each a
+    ledger position and an outcome.
+    """
     made = (
         each for each in moves if each[0].payer != each[0].payee and each[0].time_ms >= BEGIN_MS
     )

@@ -1,9 +1,10 @@
-"""Fraud and laundering patterns for synthetic towns. Each pattern is a function that yields the
-payments of one case.
+"""Fraud and money laundering patterns for synthetic data. Each pattern is a function that yields
+the payments of one simulated incident (a case).
 
 The labels are model-labelled: they reflect the generator's intent, and no person has reviewed them.
 Patterns in `HELD_BACK` are never used in training, so they show whether a model generalizes.
-Training settings may be tuned on them, but never on the patterns in `services.fraud.synthetic.held_out_patterns`.
+Training settings may be tuned on them, but never on the patterns in
+`services.fraud.synthetic.held_out_patterns`.
 
 To add a pattern, list it in `TRAINING_PATTERNS` or `HELD_BACK`.
 """
@@ -135,8 +136,8 @@ HELD_BACK: Final[dict[str, Pattern]] = {"sleeper": sleeper, "round trip": round_
 
 
 def _size(dice: Random) -> int:
-    """Return a random divisor for a case's amounts, because most fraud involves amounts similar to
-    legitimate ones.
+    """Return a random divisor that scales down the amounts of a simulated fraud, because most fraud
+    involves amounts similar to legitimate payments.
     """
     return dice.choice((1, 2, 5, 10, 20))
 

@@ -1,9 +1,9 @@
-"""A fraud-free synthetic town into which cases are injected one at a time, so that no case affects
-the history of another.
+"""Simulates a fraud-free customer population for evaluation. Each fraud incident is injected
+separately, so that it cannot affect the account history of another.
 
-A payment's features depend only on the payments of its two accounts. A case therefore needs only
-the legitimate payments of the accounts involved, and hundreds of cases cost about as much as one
-extra town.
+A payment's features depend only on the payments of its two accounts. An incident (a case) therefore
+needs only the legitimate payments of the accounts involved, and hundreds of cases cost about as
+much as one extra population.
 """
 
 from collections import defaultdict
@@ -22,8 +22,10 @@ CASE_DAYS: Final = 5
 
 
 class EvaluationTown:
-    """A synthetic town simulated for `2 * days` days: the first half provides history, and the
-    second is used for evaluation.
+    """A simulated customer population for evaluating fraud models. The first half of the simulated
+    period builds up account history, and the second half is evaluated.
+
+    Each half lasts `days` days.
     """
 
     def __init__(self, name: str, days: int, people: int) -> None:
@@ -40,16 +42,16 @@ class EvaluationTown:
             self._places[each.payment.payee].append(at)
 
     def case(self, name: str, pattern: Pattern, number: int) -> list[LabelledPayment]:
-        """Generate one fraud case in the evaluation period. The same name and number always give
-        the same case.
+        """Generate the payments of one fraud incident in the evaluation period. The same pattern
+        name and number always give the same payments.
         """
         dice = Random(f"{self._name}/{name}/{number}")
         moves = pattern(dice, self._town, self.judged_from_ms + dice.randrange(self._open_ms))
         return ordered(dice, self._town, [(move, name) for move in moves])
 
     def around(self, case: list[LabelledPayment]) -> list[LabelledPayment]:
-        """Merge a case with the legitimate payments of its accounts up to the end of the case, in
-        ledger order.
+        """Merge a fraud incident's payments with the legitimate payments that its accounts made or
+        received until the incident ended, in ledger order.
         """
         accounts = {one for each in case for one in (each.payment.payer, each.payment.payee)}
         places = sorted({at for account in accounts for at in self._places.get(account, ())})

@@ -1,4 +1,5 @@
-"""Generates the legitimate payments of a synthetic town, including some that resemble fraud.
+"""Generates the legitimate payments of a simulated customer population, including some that
+resemble fraud.
 
 Friends split a bill and one of them forwards the money. A club collects fees. A resident moves
 house and pays five new payees large sums in one day. A car is paid for in two parts because of the

@@ -1,5 +1,5 @@
-"""Generates the population of a synthetic town: residents with spending habits, shops and
-employers. The random generator determines everything.
+"""Generates a simulated population (a town) for synthetic payment data: residents with spending
+habits, shops and employers. The same random seed always gives the same population.
 """
 
 from dataclasses import dataclass, field
@@ -42,7 +42,9 @@ class Person:
 
 @dataclass(frozen=True, slots=True)
 class Town:
-    """The accounts of a synthetic town and their spending habits."""
+    """A simulated population: the accounts of residents, shops and employers, and the residents'
+    spending habits.
+    """
 
     name: str
     people: tuple[Person, ...]
@@ -52,7 +54,9 @@ class Town:
     """The per-payment limit of each business account."""
 
     def account(self, name: str) -> bytes:
-        """Return the account id of an outsider, such as a fraudster."""
+        """Derive an account id for someone outside the simulated population, such as a
+        fraudster.
+        """
         return account_of(self.name, name)
 
     def limit(self, account: bytes) -> int:
@@ -64,7 +68,9 @@ def account_of(town: str, name: str) -> bytes:
 
 
 def generate_town(dice: Random, name: str, people: int, days: int) -> Town:
-    """Generate a town with `people` residents, some of whom arrive during the simulated `days`."""
+    """Generate a simulated population of residents, shops and employers. Some residents arrive
+    partway through the simulated period.
+    """
     shops = tuple(account_of(name, f"shop {number}") for number in range(max(6, people // 12)))
     employers = tuple(account_of(name, f"firm {number}") for number in range(max(3, people // 40)))
     accounts = [account_of(name, f"person {number}") for number in range(people)]

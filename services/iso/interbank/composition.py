@@ -1,9 +1,9 @@
 """Assembles the components that exchange messages with other banks' gateways.
 
-async with open_between(files, books_config, books, vault, by, directory) as between:
-    between.passing.hand_over(…)                  # before a payment is ordered
-    app.router.add_post(PATH, between.taking.handle)
-    await between.arriving.run()                  # until cancelled
+async with open_interbank(files, books_config, books, vault, by, directory) as interbank:
+    await interbank.passing.hand_over(…)          # before a payment is ordered
+    app.router.add_post(PATH, interbank.taking.handle)
+    await interbank.arriving.run()                # until cancelled
 """
 
 from collections.abc import AsyncIterator
