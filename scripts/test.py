@@ -5,9 +5,9 @@ time waiting, and run in the foreground, one stage at a time. CPU-bound tests ru
 at low priority.
 
 `--services` runs only the tests that need third-party servers (`tests/services`,
-`tests/lifecycle`), and installs those servers. `--all` adds these tests and the campaigns to a
-normal run. Campaigns start only within `--minutes`, and the files of skipped campaigns are listed.
-`--long` also adds the campaigns marked `long`.
+`tests/lifecycle`), and installs those servers. `--all` adds these tests, the slow tests
+(`tests/slow.txt`) and the campaigns to a normal run. Campaigns start only within `--minutes`, and
+the files of skipped campaigns are listed. `--long` also adds the campaigns marked `long`.
 """
 
 import argparse
@@ -120,7 +120,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--fast", action="store_true", help="skip the end-to-end tests")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
-        "--all", action="store_true", help="also run the tests with real servers, and the campaigns"
+        "--all", action="store_true", help="also run the slow tests, real servers and the campaigns"
     )
     which.add_argument(
         "--services", action="store_true", help="run only the tests with real servers"
@@ -150,9 +150,9 @@ def stages(options: argparse.Namespace) -> list[Stage]:
 
 
 def chosen(stage: Stage, options: argparse.Namespace) -> list[str]:
-    """Return the pytest options that select the campaigns for a stage."""
+    """Return the pytest options that select the slow tests and the campaigns for a stage."""
     if not (options.all or options.long):
-        return ["-m", "not campaign"]
+        return ["-m", "not campaign and not slow"]
     if options.long and stage not in (SIDE_BY_SIDE, UNDER_LOAD):
         return []
     return ["-m", "not campaign(long=True)"]

@@ -31,6 +31,9 @@ BARE_NAMES = (
     "cli",
     "common",
 )
+SLOW = frozenset(
+    line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith("tests/")
+)
 USUAL_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
@@ -72,6 +75,13 @@ def rank(item: pytest.Item) -> int:
     return max(
         (1 + mark.kwargs.get("long", 0) for mark in item.iter_markers("campaign")), default=0
     )
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests that `tests/slow.txt` lists, by file or by function."""
+    function = item.nodeid.partition("[")[0]
+    if function in SLOW or function.partition("::")[0] in SLOW:
+        item.add_marker("slow")
 
 
 @pytest.hookimpl(trylast=True)
