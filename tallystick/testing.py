@@ -195,8 +195,8 @@ class RunningNetwork:
         return present(outcome.opened, "an opened account has no id")
 
     def _known(self, outcome: Settled) -> Settled:
-        """Wait until all running nodes and the books service have the outcome's block, so that a
-        test can query any of them next.
+        """Wait until all running nodes and the books service have processed the block in which a
+        transaction settled, so that a test can then query any of them.
         """
         self._wait(self._come_to(outcome.receipt.outcome.height))
         if self._books is not None:
@@ -393,8 +393,8 @@ def running_network(
 ) -> Iterator[RunningNetwork]:
     """Run a separate test network for the duration of a `with` block.
 
-    A held payment expires only when the expiry window of its deadline closes, up to a minute later.
-    Pass `Parameters(window_ms=1_000)` to shorten that.
+    The ledger processes expirations in batches, so a held payment can expire up to a minute after
+    its deadline. Pass `Parameters(window_ms=1_000)` to shorten that delay to a second.
 
     Args:
         folder: The directory for the network's files. It must be empty or absent.
@@ -436,9 +436,9 @@ def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run
 def free_base_port(count: int) -> int:
     """Find a range of consecutive free ports.
 
-    Some ports are bound much later, such as those of the books service. Each call therefore
-    continues after the previous call's ports, and each pytest-xdist worker has its own part of
-    `PORTS`.
+    A port from an earlier call may look free because it is bound only later, for example by the
+    books service. Each call therefore searches after the previous call's range, and each
+    pytest-xdist worker uses its own part of the port range `PORTS`.
 
     Args:
         count: The number of ports.

@@ -63,8 +63,8 @@ def new_id() -> str:
 
 
 def is_new(id_: bytes) -> bool:
-    """Return True if `new_id` created this id and it is still unused. Later calls for the same id
-    return False.
+    """Return whether this process has just generated the payment id with `new_id`, so that no
+    earlier payment can have used it. Only the first call for an id returns True.
     """
     known = id_ in _NEW
     _NEW.discard(id_)

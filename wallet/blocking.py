@@ -222,17 +222,19 @@ class BlockingWallet:
         """Yield each payment into an account as soon as it is final, blocking until the next one
         arrives.
 
-        To process each payment exactly once, store its `place` in the same database transaction as
-        your own work, and pass it as `after` on restart. Returned funds of held payments, and
-        entries that require a newer SDK release, are skipped.
+        To process each payment exactly once, save its ledger position (`place`) in the same
+        database transaction that processes the payment, and pass it as `after` on restart. The
+        stream skips reserved funds that return to the account when a hold ends. It also skips
+        entries that this SDK release cannot decode.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
             after: The `place` of the last payment that you processed, "0" for all payments, or None
                 to start when iteration begins.
             asset: Yield only payments in this asset.
-            receipts: Whether to verify each payment against its receipt. At protocol level 1, a
-                token that is bound to accounts must pass False.
+            receipts: Whether to verify each payment against its receipt. Pass False if the network
+                is at protocol level 1 and your token is restricted to specific accounts, because
+                such a token cannot read receipts.
 
         Returns:
             An endless iterator over the payments, in ledger order.

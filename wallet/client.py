@@ -177,15 +177,20 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
     ) -> Outcome:
         """Send a payment and wait for its verified outcome.
 
-        A payment with a used `id` is never paid again. Repeating the same payment returns its
-        original outcome. A different payment gets ID_TAKEN, as `Rejected` or, after two days, as
-        `NotSent`. The wallet checks the id with the nodes and the books service before it signs. If
-        all nodes have pruned old blocks and there is no books service, duplicates are detected only
-        while the ledger reserves the id: twice the genesis parameter `max_validity_ms`, two days by
-        default.
+        `id` is an idempotency key, so it is safe to retry with the same `id`. If you repeat a
+        payment, the call pays nothing and returns the original outcome. If you reuse the `id` for a
+        different payment, that payment fails with the reason ID_TAKEN.
 
-        Use `timeout_s` to limit the wait. If you cancel the call instead, you can look up the
-        outcome only by an `id` that you supplied.
+        The ledger remembers a used id for two days by default (twice the genesis parameter
+        `max_validity_ms`). During that time, ID_TAKEN is returned as a `Rejected` outcome. After
+        that, the wallet raises it as `NotSent`. To find older payments, the wallet looks up the id
+        on the nodes and in the books service before it signs. If all nodes have pruned old blocks
+        and there is no books service, duplicates are detected only while the ledger remembers the
+        id.
+
+        Use `timeout_s` to limit the wait. If you cancel the asyncio task instead, the call cannot
+        tell you the id that it generated, so you can look up the outcome later only if you supplied
+        your own `id`.
 
         Args:
             creditor: The payee's account, as 20 bytes or 40 hex digits.
@@ -193,27 +198,32 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             asset: The asset code, such as "USD".
             id: The idempotency key: 32 bytes, 64 hex digits, a UETR or your own reference. Random
                 by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
                 none. Ignored with `may_wait`.
-            payload_root: A 32-byte commitment to off-ledger data, such as an ISO 20022 message.
+            payload_root: A 32-byte hash that links the transaction to off-ledger data, such as an
+                ISO 20022 message.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            keep: Called with the signed transaction before it is sent. If you store it, `resolve`
-                can later prove that a lost payment was never ordered.
-            may_wait: If an AML rule objects, hold the payment for manual review by the payer's bank
-                and reserve its funds. The hold lasts at most `valid_for_s`, by default as long as
-                the network allows (one day). Requires protocol level 3.
+            keep: A callback that receives the signed transaction before it is sent. Store the
+                transaction: if the payment gets lost, `resolve` needs it to prove that the payment
+                was never ordered.
+            may_wait: If True, a payment that an AML rule would reject can be held for manual review
+                by the payer's bank instead, with its funds reserved. The hold expires after
+                `valid_for_s`, which then defaults to the network's maximum (normally one day).
+                Requires protocol level 3.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it. A held
-            payment returns `Interim`; pass that to `wait_for_outcome`.
+            `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final". If
+            the payment is held for review, the result is `Interim`; pass it to `wait_for_outcome`
+            to get the final outcome.
 
         Raises:
-            NotSent: An argument is invalid, or a different payment used `id` long ago. Nothing was
-                sent.
+            NotSent: An argument is invalid, or `id` belongs to a different payment that is too old
+                for the ledger to remember. Nothing was sent.
             Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -258,14 +268,15 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+            `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final".
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
@@ -306,8 +317,9 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             threshold: The number of keys that must sign each transaction.
             tier: The customer's due diligence tier, from 0 to 3, which selects the AML limits.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -357,15 +369,16 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             holder: The account to change. Defaults to the wallet's account. A bank's root account
                 may change any account of that bank.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
-            payload_root: A 32-byte commitment to off-ledger data.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
+            payload_root: A 32-byte hash that links the transaction to off-ledger data.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+            `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final".
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
@@ -453,14 +466,15 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
 
         Without `transaction`, the call returns the current state. With it, the call polls until it
         gets a final receipt or a proof that the transaction was never ordered and never can be
-        (`Expired.absence`). That proof can take up to one expiry window after the deadline.
+        (`Expired.absence`). That proof becomes available shortly after the deadline of the
+        transaction: within the genesis parameter `window_ms`, one minute by default.
 
         Args:
             account: The payer's account. Alternatively pass a `Reference`, or an error that has
                 one, and omit `id`.
             id: The transaction's idempotency key.
             digest: Look up only the transaction with this digest. By default the call returns the
-                transaction that consumed the id.
+                outcome of whichever transaction used the id.
             transaction: The transaction itself. Its signatures are not required.
             timeout_s: The maximum time to poll, in seconds; unlimited by default. Applies only with
                 `transaction`.

@@ -194,8 +194,10 @@ class NotAccepted(WalletError):
         self.retryable = reason.retryable
 
     def of_this_request(self) -> "NotAccepted":
-        """Return a copy whose message refers only to the last request, because an earlier request
-        may have submitted the same bytes.
+        """Return a copy of this error whose message says "This request was not accepted" instead of
+        "Nothing was accepted".
+
+        Use it if an earlier request may already have submitted the same transaction.
 
         Returns:
             An error with the same reason, hint and reference.

@@ -138,8 +138,8 @@ class LoopThread:
             self._calls.pop(future, None)
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `last` to end the calls in progress, then stop the loop. Waiting threads still get
-        their results. This method is idempotent.
+        """Run a final cleanup coroutine that ends the calls in progress, then stop the event loop.
+        Waiting threads still get their results. This method is idempotent.
         """
         with self._gate:
             if self._closed:
@@ -175,8 +175,10 @@ class LoopThread:
         self._thread.start()
 
     def _rest(self, timeout_s: float | None = None) -> None:
-        """Pause the loop until `_go_on` is called. If it has not paused within the timeout,
-        cancelling `_stopping` keeps it running.
+        """Pause the event loop and wait for its thread to exit. `_go_on` resumes the loop.
+
+        If the loop has not paused within the timeout, the caller can withdraw the request by
+        cancelling `_stopping`.
         """
         stopping = self._stopping = Future[None]()
 

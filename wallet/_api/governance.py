@@ -82,8 +82,9 @@ class GovernanceMixin(SubmissionMixin):
         Args:
             what: The path of a change file, or its content as a mapping.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
 
         Returns:
             The unsigned transaction and its description. Pass it to `change`.
@@ -136,8 +137,9 @@ class GovernanceMixin(SubmissionMixin):
             what: The path of a change file, its content as a mapping, or the result of
                 `plan_change`. A planned change keeps its own id and deadline.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -176,8 +178,9 @@ class GovernanceMixin(SubmissionMixin):
         Args:
             ready: The validators' readiness signatures, as returned by `ready`.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -185,7 +188,7 @@ class GovernanceMixin(SubmissionMixin):
                 back to an older release before it is final, you may have to resend it.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+            `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final".
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
@@ -233,8 +236,8 @@ class GovernanceMixin(SubmissionMixin):
             self.terms = self.terms.with_assets([asset])
 
     def _time_ms(self) -> int:
-        """Return the base time for deadlines: the later of the local clock and the ledger's
-        time.
+        """Return the time from which transaction deadlines are computed: the local clock or the
+        latest verified block's timestamp, whichever is later.
         """
         return max(self.now_ms(), self.checker.time_ms)
 

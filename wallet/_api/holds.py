@@ -61,8 +61,8 @@ class HoldsMixin(GovernanceMixin):
     ) -> FinalOutcome:
         """Wait until a held payment is final and return its verified outcome.
 
-        A held payment ends by its deadline at the latest. The call only reads, so you can repeat it
-        at any time and from any process.
+        A hold expires at the payment's deadline if no decision is made before then. This call
+        changes nothing on the ledger, so you can repeat it at any time and from any process.
 
         Args:
             payment: The payment's `Interim` outcome or its `Reference`.
@@ -72,9 +72,9 @@ class HoldsMixin(GovernanceMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            OutcomeUnknown: The timeout expired. Also raised if the payer has reused the id, which
-                is possible days after the payment ended, because nodes then report only the newer
-                payment.
+            OutcomeUnknown: The timeout expired, or the payer has reused the id for a newer payment.
+                An id can be reused days after its payment became final, and nodes then report only
+                the newer payment.
         """
         self._check_open()
         reference = payment if isinstance(payment, Reference) else payment.reference
@@ -109,7 +109,9 @@ class HoldsMixin(GovernanceMixin):
             await asyncio.sleep(min(ASKED_EVERY_S, left_s))
 
     async def _used_again(self, reference: Reference) -> bool:
-        """Return whether a node proves that a different payment now has this id."""
+        """Return whether a node proves that the payer has since reused this payment's id for a
+        different payment.
+        """
         try:
             newest = await self.reader.resolve(reference.account, reference.id, None)
         except WalletError:
@@ -117,8 +119,8 @@ class HoldsMixin(GovernanceMixin):
         return bool(reference.digest) and newest.reference.digest != reference.digest
 
     async def waiting(self) -> list[WaitingPayment]:
-        """List the held payments of the wallet's bank, or of the accounts that its token is bound
-        to.
+        """List the bank's payments that are held for manual review. If the access token is
+        restricted to certain accounts, list only the payments of those accounts.
 
         Each payment is verified against a node's receipt. The books service is trusted not to omit
         any.
@@ -141,8 +143,11 @@ class HoldsMixin(GovernanceMixin):
         return found
 
     async def _proven_case(self, case: CaseAnswer) -> WaitingPayment | None:
-        """Return the held payment with its verified receipt, or None if it is no longer held or its
-        type requires a newer release.
+        """Verify one held payment from the books service's list against a node's receipt, and
+        return it.
+
+        Return None if the payment is no longer held, or if this SDK release cannot decode its
+        transaction type.
         """
         payer, id_ = bytes.fromhex(case.payment.payer.account), bytes.fromhex(case.payment.id)
         found = await self.reader.resolve(
@@ -184,20 +189,21 @@ class HoldsMixin(GovernanceMixin):
         """Release a held payment of the wallet's bank. The wallet's account must be a reviewer.
 
         Args:
-            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
-                `Reference`, or its digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
+                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
             The outcome of the decision, not of the payment. `Settled` means that the decision was
-            recorded; `wait_for_outcome` returns the payment's outcome. `Rejected` has the reason
-            NOT_WAITING if the payment has ended, or NOT_PERMITTED, OWN_PAYMENT or SECOND_PERSON if
-            another reviewer must decide.
+            recorded; `wait_for_outcome` returns the payment's outcome. `Rejected` with the reason
+            NOT_WAITING means that the payment is no longer held. The reasons NOT_PERMITTED,
+            OWN_PAYMENT and SECOND_PERSON mean that a different reviewer must make the decision.
 
         Raises:
-            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
+                block yet or was not sent with `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -218,8 +224,8 @@ class HoldsMixin(GovernanceMixin):
         One reviewer is always sufficient to deny a payment.
 
         Args:
-            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
-                `Reference`, or its digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
+                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -228,7 +234,8 @@ class HoldsMixin(GovernanceMixin):
             The outcome of the decision, as for `release`.
 
         Raises:
-            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
+                block yet or was not sent with `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -244,21 +251,24 @@ class HoldsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Cancel one of the wallet's own held payments and get the reserved funds back.
+        """Cancel a payment that this wallet's account sent and that is held for manual review. The
+        reserved funds return to the account.
 
         Args:
-            payment: The held payment: an item of `waiting()`, its `Interim` outcome, its
-                `Reference`, or its digest (32 bytes or 64 hex digits).
+            payment: The held payment. Pass an entry from the list that `waiting()` returns, or the
+                payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex digits).
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the cancellation. It is `Rejected` with NOT_WAITING if the payment has
-            already ended.
+            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            the payment was cancelled. `Rejected` with the reason NOT_WAITING means that the payment
+            was no longer held, for example because it had already been released or had expired.
 
         Raises:
-            NotSent: An argument is invalid, or does not identify a payment that can be held.
+            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
+                block yet or was not sent with `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -283,11 +293,12 @@ class HoldsMixin(GovernanceMixin):
             deciders: The accounts that may review, in addition to the root account. They replace
                 the current reviewers.
             two_above: Per asset code, the amount above which a release requires dual approval. If
-                omitted, one reviewer always suffices. If given, assets that it does not list always
-                require two.
+                omitted, one reviewer always suffices. If given, payments in any asset that is not
+                listed always require two reviewers.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -331,18 +342,19 @@ class HoldsMixin(GovernanceMixin):
     ) -> Outcome:
         """Submit an attestation about a payment, such as a fraud score.
 
-        The governor must have approved the wallet's account for the subject. Rules read
-        attestations when they execute the payment, so submit the attestation first; the `keep`
-        callback of `pay` provides the signed payment before it is sent. Repeating an identical
-        attestation is harmless.
+        The network's governor must have authorized the wallet's account to make this kind of
+        attestation. The ledger reads attestations when it executes the payment, so submit the
+        attestation before the payment. To get the payment's digest before it is sent, use the
+        `keep` callback of `pay`. Repeating an identical attestation is harmless.
 
         Args:
             payment: The payment's digest, as 32 bytes or 64 hex digits.
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
             basis: The hash of what the value is based on, such as a model.
-            valid_for_s: Seconds within which the transaction must be ordered. Defaults to 600, or
-                the network's maximum if that is lower.
+            valid_for_s: The number of seconds after which the transaction expires if it has not
+                been included in a block. Defaults to 600, or the network's maximum if that is
+                lower.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -458,7 +470,9 @@ class HoldsMixin(GovernanceMixin):
         timeout_s: float | None,
         keep: Callable[[Signed], None] | None,
     ) -> Outcome:
-        """Implement `Wallet.pay` for `may_wait=True`."""
+        """Send a payment that an AML rule may hold for manual review instead of rejecting it. This
+        implements `Wallet.pay(may_wait=True)`.
+        """
         with refusing():
             draft = waiting.payment(
                 self.terms,

@@ -74,21 +74,26 @@ class PaymentRequestsMixin(GovernanceMixin):
         several: bool = False,
         badge: Badge | str | None = None,
     ) -> PaymentRequest:
-        """Create a payment request. Give `str(request)` to the payer, and store it with the order.
+        """Create a payment request, which asks a customer to pay this wallet's account.
 
-        The request is not sent to the network. For an asset that was added since genesis, `Wallet`
-        needs a call to `learn_assets` first; `BlockingWallet` makes that call itself.
+        Send its text, `str(request)`, to the customer. Also store the text with your order, because
+        you need it to check or refund the payment.
+
+        The request is created locally and is not sent to the network. If the asset was added after
+        the network was created, call `learn_assets` first. `BlockingWallet` does that
+        automatically.
 
         Args:
             amount: The amount, or None to let the payer choose.
             asset: The asset code.
-            reference: Your own reference, such as an order number. Only holders of the request can
-                see it.
-            until: When the request expires; the ledger settles no payment for it after that.
-                Defaults to 30 days from now, or the expiry of `badge` if that is earlier.
+            reference: Your own reference, such as an order number. Anyone who has the request's
+                text can read it, but it is not stored on the ledger.
+            until: When the request expires. It cannot be paid after that. Defaults to 30 days from
+                now, or to the expiry of the payee credential (`badge`) if that is earlier.
             several: Whether the request may be paid more than once, like a donation.
-            badge: The payee credential that your bank created with `sign_badge`. Not required for a
-                bank's root account with a single signer.
+            badge: The payee credential: your bank's signed statement that you own this account (see
+                `sign_badge`). A bank that requests payment to its own root account can omit it,
+                provided that the account requires only one signature.
 
         Returns:
             The payment request.
@@ -136,9 +141,11 @@ class PaymentRequestsMixin(GovernanceMixin):
             return self.expect(made)
 
     def expect(self, request: PaymentRequest | str) -> PaymentRequest:
-        """Register one of your own payment requests, for example after a restart.
+        """Tell the wallet about a payment request that you created earlier, for example before a
+        restart, so that it can match incoming payments to the request.
 
-        Entries for its payments then carry the request's reference in `Entry.order`.
+        History entries for payments of this request then have the request's reference in
+        `Entry.order`.
 
         Args:
             request: The payment request, or its text.
@@ -157,8 +164,8 @@ class PaymentRequestsMixin(GovernanceMixin):
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
         document.
 
-        The bank may have replaced those keys since. Use `verify_request` for anything that you show
-        to a payer.
+        The bank may have replaced its keys since the network was created. Before you show a request
+        to a payer, use `verify_request`, which checks the bank's current keys.
 
         Args:
             request: The payment request, or its text.
@@ -219,20 +226,21 @@ class PaymentRequestsMixin(GovernanceMixin):
         timeout_s: float | None = None,
         may_wait: bool = False,
     ) -> "Outcome":
-        """Verify a payment request and pay it at most once, no matter how often, where or when this
-        is called.
+        """Verify a payment request and pay it. The request is paid at most once, even if the call
+        is repeated later or from another process.
 
-        After a rejection, the next call makes a new attempt.
+        If the payment is rejected, calling this method again makes a new attempt.
 
         Args:
             request: The payment request, or its text.
             amount: The amount to pay. Required if the request does not specify one.
-            id: The idempotency key, allowed only if the request may be paid several times. Each
-                call pays such a request again unless it passes the same id.
+            id: The idempotency key. It is allowed only for a request that may be paid several
+                times, such as a donation. Every call makes a new payment for such a request, unless
+                it repeats the id of an earlier call.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            may_wait: Allow a hold for manual review, as in `pay`. The hold ends no later than the
-                request expires.
+            may_wait: Allow a hold for manual review, as in `pay`. The hold ends when the request
+                expires, at the latest.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
@@ -275,18 +283,20 @@ class PaymentRequestsMixin(GovernanceMixin):
         (protocol level 1), the books service is trusted instead.
 
         Args:
-            payment: The received payment, or its `place`.
+            payment: The received payment's history entry, or its ledger position (`Entry.place`).
             amount: The amount to refund. Defaults to the remainder; if nothing remains, the call
                 returns the last refund with `settled_before` set.
-            name: Your idempotency key for this refund, such as "line-1". Each name, including the
-                empty one, is refunded at most once. If the payment has no request, validators can
-                test guesses of the name, so keep sensitive data out of it.
-            request: The payment request that was paid, unless it is registered with `expect`. A
-                named refund needs it so that the name cannot be guessed from the ledger.
+            name: Your idempotency key for this refund, such as "line-1". A payment gets at most one
+                refund per name, including the default empty name. A hash of the name is stored on
+                the ledger. If the payment was not made for a payment request, validators could
+                guess the name from that hash, so keep sensitive data out of it.
+            request: The payment request that the original payment paid, if any. It is required if
+                you give a `name`, because the request's secret keeps the name from being guessed.
+                You can omit it if you have registered the request with `expect`.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            may_wait: If an AML rule objects, hold the refund for manual review. A held refund
-                counts against the refundable amount.
+            may_wait: If True, a refund that an AML rule would reject can be held for manual review
+                instead. A held refund counts against the refundable amount.
 
         Returns:
             The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
@@ -317,10 +327,11 @@ class PaymentRequestsMixin(GovernanceMixin):
         receipts: bool = True,
         timeout_s: float | None = None,
     ) -> "RequestStatus":
-        """Return the state of an order: open, processing, paid, refunding, refunded or expired.
+        """Return the state of a payment request: open, processing, paid, refunding, refunded or
+        expired.
 
-        The result depends only on the ledger, so all workers get the same one, also after a restore
-        of the application's database.
+        The state is derived from the ledger alone. Every process of your application therefore sees
+        the same state, even after its database is restored from a backup.
 
         Args:
             request: A request of this wallet's account, or its text.
@@ -359,24 +370,28 @@ class PaymentRequestsMixin(GovernanceMixin):
         until: Until = None,
         add_to: Badge | str | None = None,
     ) -> Badge:
-        """Sign a payee credential (`Badge`), in which a bank states who owns an account.
+        """Sign a payee credential (`Badge`): the bank's statement that an account belongs to a
+        named customer.
 
-        Payers trust the name, so check it first. The account holder passes `str(badge)` to
-        `request`.
+        Verify the customer's name before you sign, because payers rely on it to know whom they are
+        paying. Give the credential's text, `str(badge)`, to the customer, who passes it to
+        `Wallet.request` when creating payment requests.
 
         Args:
             account: The customer's account.
             name: The account holder's name, as payers will see it.
             until: When the credential expires. Defaults to one year from now.
-            add_to: The same credential as signed by a colleague, if the bank's root account
-                requires several signatures. Its expiry is kept.
+            add_to: A partly signed credential to add this signature to, if the bank's root account
+                requires several signatures. The result keeps that credential's expiry, and `until`
+                is ignored.
 
         Returns:
             The signed credential.
 
         Raises:
             NotSent: An argument is invalid, or does not match `add_to`.
-            BadFile: The wallet has neither a bank's root account nor one of its genesis keys.
+            BadFile: The wallet cannot sign for a bank. It must use a bank's root account, or a key
+                that the genesis document lists for a bank.
         """
         before = Badge.read(add_to) if isinstance(add_to, str) else add_to
         with refusing():
@@ -387,7 +402,9 @@ class PaymentRequestsMixin(GovernanceMixin):
             return made if before is None else joined(before, made)
 
     def _own_badge(self, until_s: int) -> Badge:
-        """Sign the bank's own payee credential, for requests from its root account."""
+        """Sign a payee credential that names the bank itself as the owner of its root account, so
+        that the bank can request payments.
+        """
         bank = self._bank()
         if bank is None or self.account != self.terms.root_account(bank.id) or bank.threshold > 1:
             raise BadFile(
@@ -413,8 +430,10 @@ class PaymentRequestsMixin(GovernanceMixin):
         return structs.replace(bare, signatures=(signature,))
 
     def _bank(self) -> ParticipantEntry | None:
-        """Return the bank that owns the wallet's root account or, failing that, its genesis key.
-        Return None if there is none.
+        """Return the bank that this wallet can sign for, or None.
+
+        That is the bank whose root account the wallet uses. Otherwise it is the bank whose keys in
+        the genesis document include the signer's key.
         """
         if self.signer is None:
             return None

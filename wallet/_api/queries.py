@@ -71,14 +71,15 @@ class QueriesMixin:
     ) -> Balance:
         """Return an account's proven balances.
 
-        The proof shows the state at `Balance.time_ms`. It includes this wallet's own payments if
-        any responding node has their blocks.
+        The balances are those at the time `Balance.time_ms`. They reflect the payments that this
+        wallet has made, unless every responding node is still behind the blocks that contain them.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
             confirmed: Have the node check with a quorum that it is up to date, so that the result
-                includes everything that was final when the call started. Under PBFT, f faulty
-                validators cannot defeat this check, but the queried node is trusted to perform it.
+                includes everything that was final when the call started. Under PBFT, the check
+                tolerates f faulty validators. However, the wallet cannot verify that the queried
+                node performed it.
 
         Returns:
             The balances, with the account's keys and tier.
@@ -135,8 +136,9 @@ class QueriesMixin:
         """Return an account's incoming and outgoing payments from the books service, each with the
         resulting balance.
 
-        The result includes all payments that this wallet has made. Entries are unverified unless
-        `receipts` is set, so set it before you ship goods or pay again.
+        The result includes all payments that this wallet has made. Entries are verified only if you
+        pass `receipts=True`. Do that whenever you act on the result, for example by shipping goods
+        or repeating a payment.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -249,8 +251,8 @@ class QueriesMixin:
             account: The account to query. Defaults to the wallet's account.
 
         Returns:
-            The verified statement. It runs from one stored account proof to another, and covers at
-            least the period.
+            The verified statement. It starts and ends at blocks for which the books service has
+            saved a proof of the account's state, so it may cover more than the requested period.
 
         Raises:
             NotFound: The books service has no account proofs for the period. See `keep_proofs`.
@@ -266,8 +268,8 @@ class QueriesMixin:
     async def keep_proofs(
         self, account: AccountId | str | None = None, period: str | None = None
     ) -> None:
-        """Tell the books service to store proofs of an account twice a day from now on, for
-        `proven_statement`.
+        """Ask the books service to save a proof of the account's state twice a day from now on.
+        `proven_statement` needs these proofs for the opening and closing balances.
 
         Args:
             account: The account. Defaults to the wallet's account.
@@ -297,23 +299,25 @@ class QueriesMixin:
             async for payment in wallet.incoming():
                 print(payment.amount, payment.asset, payment.id)
 
-        `async with wallet.incoming() as payments` fixes the starting position on entry, so no later
-        payment is missed. The stream reconnects automatically. It raises `Unreachable` if the books
-        service is down for `Timeouts.unreachable_s`, and resumes from the same position if you
-        iterate again.
+        With `async with wallet.incoming() as payments`, the stream starts on entering the `with`
+        statement, so it includes payments that arrive before you begin to iterate. The stream
+        reconnects automatically. It raises `Unreachable` if the books service is down for
+        `Timeouts.unreachable_s`, and resumes from the same position if you iterate again.
 
-        To process each payment exactly once, store its `place` in the same database transaction as
-        your own work. If you start with `after=None`, store `payments.place` immediately; otherwise
-        a restart before the first payment would start from a later position. Returned funds of held
-        payments, and entries that require a newer SDK release, are skipped.
+        To process each payment exactly once, save its ledger position (`place`) in the same
+        database transaction that processes the payment. If you start with `after=None`, store
+        `payments.place` immediately; otherwise a restart before the first payment would start from
+        a later position. The stream skips reserved funds that return to the account when a hold
+        ends. It also skips entries that this SDK release cannot decode.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
             after: The `place` of the last payment that you processed, "0" for all payments, or None
                 to start now.
             asset: Yield only payments in this asset.
-            receipts: Whether to verify each payment against its receipt. At protocol level 1, a
-                token that is bound to accounts must pass False.
+            receipts: Whether to verify each payment against its receipt. Pass False if the network
+                is at protocol level 1 and your token is restricted to specific accounts, because
+                such a token cannot read receipts.
 
         Returns:
             An asynchronous iterator and context manager. The errors below are raised when it is
@@ -340,8 +344,8 @@ class QueriesMixin:
         return await self.reader.status()
 
     def _account_or_bank(self, counterparty: AccountId | str) -> str:
-        """Convert a counterparty to the books service's filter format: a bank's id or an account in
-        hex.
+        """Convert a bank name or an account id to the value of the `counterparty` history filter:
+        the bank's numeric id, or the account id in hex.
         """
         banks = self.network.genesis.participants
         named = str(counterparty).strip().casefold()
@@ -362,8 +366,8 @@ class QueriesMixin:
         """Return the network's protocol level and the highest level that each node supports.
 
         Returns:
-            The levels, which show the validators that must update their software before the next
-            protocol upgrade.
+            The network's level and each node's highest supported level. Use them to see which
+            validators need a software update before the next protocol upgrade.
 
         Raises:
             Denied: The token is invalid or may not read this data.
@@ -374,10 +378,11 @@ class QueriesMixin:
         return network_level(await self.status(), await self._members_now())
 
     async def ready(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
-        """Collect the validators' signatures that they are ready for a protocol level.
+        """Collect a signed statement from each validator that its software supports a protocol
+        level. A protocol upgrade requires these statements.
 
-        Nodes sign only for a token with the scope `operate` or for the governor's token. A
-        signature is valid for at most one hour.
+        The wallet's token must have the scope `operate` or belong to the network's governor;
+        otherwise nodes refuse to sign. A signature is valid for at most one hour.
 
         Args:
             level: The protocol level to upgrade to.

@@ -84,7 +84,7 @@ class SubmissionMixin(QueriesMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or an earlier state if `wait` allows it.
+            `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final".
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
@@ -145,10 +145,10 @@ class SubmissionMixin(QueriesMixin):
         return await self._once(transaction, signed, wait, timeout_s)
 
     async def send_unless_paid(self, signed: Signed, timeout_s: float | None = None) -> Outcome:
-        """Submit an externally signed transaction, unless the same payment was already made with
-        its id.
+        """Submit a transaction that is already signed. If the same payment was made earlier under
+        the same id, return that payment's outcome and send nothing.
 
-        Unlike `send`, this checks the id's full history first, as `pay` does.
+        Unlike `send`, this method first checks whether the id was ever used, as `pay` does.
 
         Args:
             signed: The signed transaction.
@@ -159,7 +159,8 @@ class SubmissionMixin(QueriesMixin):
             The transaction's final outcome, or that of the earlier payment.
 
         Raises:
-            NotSent: A different payment used the id long ago. Nothing was sent.
+            NotSent: The id belongs to a different payment that is too old for the ledger to
+                remember. Nothing was sent.
             Archived: The id was used before, but its receipt is unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -178,9 +179,11 @@ class SubmissionMixin(QueriesMixin):
     async def send_once(
         self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"
     ) -> Outcome:
-        """Sign and submit a transaction without checking its id's history first.
+        """Sign and submit a transaction without first checking whether its id (the idempotency key)
+        was used before.
 
-        The caller must know that the id is unused or still reserved by the ledger.
+        Use this only if the id is unused, or was used so recently that the ledger still rejects
+        duplicates (two days by default). Otherwise the payment could be made twice.
 
         Args:
             transaction: The unsigned transaction.
@@ -235,8 +238,11 @@ class SubmissionMixin(QueriesMixin):
         timeout_s: float | None,
         height_before: int | None = None,
     ) -> Outcome:
-        """Submit signed bytes with retries. `height_before` is a block that predates the call, or
-        None if the transaction was just signed.
+        """Submit a signed transaction, and retry on other nodes until it reaches the requested
+        state.
+
+        `height_before` is a block height that the ledger had reached before this call, or None if
+        the transaction was just signed.
         """
         if wait not in get_args(Wait):
             detail = (
@@ -256,8 +262,11 @@ class SubmissionMixin(QueriesMixin):
         return await retrying.run()
 
     async def _waiting_instead(self, unknown: OutcomeUnknown, meant: Transaction | None) -> Interim:
-        """Return the held payment with the error's id if it matches `meant`; None matches any
-        payment. Re-raise the error if no node proves one.
+        """After an `OutcomeUnknown` error, check whether the payment is held for manual review, and
+        return its `Interim` outcome if so. Otherwise re-raise the error.
+
+        A node must prove the hold. If `meant` is given, the held payment must also have the same
+        details as that transaction.
         """
         with suppress(WalletError):
             found = await self.reader.resolve(unknown.reference.account, unknown.reference.id, None)
@@ -268,18 +277,23 @@ class SubmissionMixin(QueriesMixin):
         raise unknown
 
     async def outcome_beside(self, reference: Reference) -> Outcome:
-        """Return the outcome of a transaction whose id was consumed by another transaction.
-        `resolve` calls this when needed.
+        """Look up the outcome of a transaction that was rejected because another transaction had
+        already used its id (the idempotency key).
+
+        Applications rarely need this method, because `resolve` calls it automatically.
 
         Args:
-            reference: The transaction's identifiers, including its body id.
+            reference: The rejected transaction's identifiers. They must include `body_id`, the hash
+                of its signed bytes.
 
         Returns:
-            The outcome of an earlier attempt at the same payment, or else `Rejected`.
+            If the other transaction was an earlier attempt at the same payment, that attempt's
+            outcome. Otherwise this transaction's own `Rejected` outcome.
 
         Raises:
             NotFound: No node has a receipt for these signed bytes.
-            OutcomeUnknown: The earlier transaction is held or cannot be retrieved.
+            OutcomeUnknown: The transaction that used the id is held for manual review or cannot be
+                retrieved.
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
@@ -289,8 +303,10 @@ class SubmissionMixin(QueriesMixin):
         return await self.first_outcome(decode(signed), rejected)
 
     async def first_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
-        """Replace an ID_TAKEN rejection with the original outcome, if the same payment consumed the
-        id. `pay` does this automatically.
+        """Return the original payment's outcome if a transaction was rejected only because it
+        repeated that payment under the same id (reason ID_TAKEN).
+
+        `pay` does this automatically.
 
         Args:
             transaction: The transaction that was sent. Its deadline is ignored in the comparison.
@@ -300,7 +316,8 @@ class SubmissionMixin(QueriesMixin):
             The earlier payment's outcome if it is the same payment, otherwise `outcome`.
 
         Raises:
-            OutcomeUnknown: The transaction that consumed the id is held or cannot be retrieved.
+            OutcomeUnknown: The transaction that used the id is held for manual review or cannot be
+                retrieved.
         """
         taken = isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN
         first = await self._earlier.outcome_of_taker(transaction) if taken else None

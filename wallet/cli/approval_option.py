@@ -22,7 +22,8 @@ requests.
 
 
 def request_valid_for_ms(max_validity_ms: int) -> int:
-    """Return the validity period of an approval request.
+    """Return how long a transaction stays valid while its signatures are being collected: the
+    network's maximum validity period, minus a safety margin.
 
     If the network's maximum is under two minutes, the period is half of that maximum.
     """

@@ -153,8 +153,8 @@ def audit(
 
 
 def _place(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
-    """Return the checkpoint's height, block hash and history root. The caller must verify the
-    checkpoint.
+    """Extract a checkpoint's height, block hash and history root (the Merkle root of the block
+    hashes) for display. This does not verify the checkpoint.
     """
     statement = document.checkpoint.statement
     return {
@@ -194,8 +194,8 @@ def _of_note(
 
 
 def _tell(checks: "list[Check]", about: dict[str, int | bytes | None], json: bool) -> None:
-    """Print the verification result. The checkpoint's contents (`about`) are printed only if every
-    check passed.
+    """Print whether a checkpoint passed verification. Its contents are printed only if every check
+    passed.
     """
     verified = all(check.ok for check in checks)
     said = {

@@ -15,19 +15,21 @@ from tallystick.wallet.errors import WalletError
 
 
 class CommandWallet(Wallet):
-    """A wallet that records each transaction in `SENT_RECORD` before sending it."""
+    """A wallet that notes each transaction before sending it, so that an interrupted command can
+    report what may have been sent.
+    """
 
     async def send(self, signed: Signed | Transaction, **how: Any) -> Outcome:
-        """Send like `Wallet.send`, but return the original outcome instead of ID_TAKEN when a
-        command is rerun with the same id.
+        """Submit a signed transaction. If an earlier run of the command made the same payment under
+        the same id, return that payment's outcome instead of a duplicate-id rejection.
         """
         sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)
         outcome = await super().send(sealed, **how)
         return await self.first_outcome(decode(sealed.raw), outcome)
 
     async def _pursue(self, signed: Signed, *how: Any, **named: Any) -> Outcome:
-        """Record the transaction, then send it. Every individually sent transaction goes through
-        this method.
+        """Note a transaction so that it can be reported after an interrupt, then submit it. Every
+        transaction that is not sent in bulk goes through this method.
         """
         SENT_RECORD.references.append(signed.reference)
         return await super()._pursue(signed, *how, **named)

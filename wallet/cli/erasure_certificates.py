@@ -1,5 +1,5 @@
-"""The `tallystick people certify` command, which records the hash of an erasure certificate on the
-ledger, signed by the bank.
+"""The `tallystick people certify` command. A bank uses it to record on the ledger the hash of an
+erasure certificate, a document which states that a customer's personal data was erased.
 """
 
 from hashlib import sha256

@@ -177,8 +177,8 @@ def statement(
 
 
 def _tell_lag(wallet: "Wallet") -> None:
-    """Print a warning to standard error if the books service lags, so that recent payments may be
-    missing.
+    """Warn on standard error that recent payments may be missing if the books service (the indexer)
+    is behind the ledger.
     """
     behind_s = (wallet.now_ms() - wallet.books.known_ms) // 1_000
     if behind_s > LAG_S:
@@ -217,8 +217,10 @@ async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
 
 
 async def _made(wallet: "Wallet", period: str) -> "ProvenStatement":
-    """Poll until the books service has generated the statement's proofs, which requires
-    re-executing the period's blocks.
+    """Wait until the books service has generated the proofs for an account statement, and return
+    the statement.
+
+    This can take a while, because the service re-executes the period's blocks.
     """
     typer.echo(
         "the books service is generating proofs for this period; it will continue if you press "
@@ -262,8 +264,8 @@ def _whom(entry: "Entry") -> str:
 
 
 def _note(entry: "Entry") -> str:
-    """Return the note column of an entry: its reference or abbreviated id, and the reason if it did
-    not settle.
+    """Return the text for the "note" column of the account history table: the payment's reference
+    or abbreviated id, or the reason why it did not settle.
     """
     if entry.status != "settled":
         why = f"{entry.status} {entry.reason or ''}".strip()

@@ -178,8 +178,9 @@ def limits(*, holder: Holder, json: Json = False) -> None:
 
 
 async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
-    """Return the held payment's reference from the books service, or None if it is unavailable. The
-    decision does not depend on it.
+    """Look up a held payment's payer account and id in the books service, given its digest.
+
+    Return None if the lookup fails. The payment can still be released or denied in that case.
     """
     from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
     from tallystick.wallet._api.holds import digest_from

@@ -1,7 +1,7 @@
 """Handling of Ctrl-C, SIGTERM and SIGHUP, so that an interrupted command can still report the state
 of its payment.
 
-`output.telling` prints the report.
+`output.reporting_errors` prints the report.
 """
 
 import signal
@@ -21,7 +21,9 @@ They are handled like Ctrl-C, because a user who gets no report might pay again.
 
 
 class _Process:
-    """Process-wide flags set by `one_command` and `ignore_interrupts`."""
+    """Process-wide flags: whether the process exits after the current command, and whether it now
+    ignores termination signals.
+    """
 
     one_command = False
     """Whether the process exits after the current command."""
@@ -77,8 +79,11 @@ def _interrupt(_number: int, _frame: FrameType | None) -> None:
 
 @contextmanager
 def _sigint_blocked() -> Iterator[None]:
-    """Install the default handler for an ignored SIGINT, but block the signal until `_interrupt`
-    unblocks it.
+    """Let SIGTERM and SIGHUP interrupt the command in a process that was started with SIGINT
+    ignored.
+
+    The context installs the default SIGINT handler, but blocks the signal until `_interrupt`
+    unblocks and raises it.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -91,8 +96,8 @@ def _sigint_blocked() -> Iterator[None]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Ignore Ctrl-C within the context, so that a second Ctrl-C cannot cut off the report for the
-    first.
+    """Ignore Ctrl-C within the context, so that a second Ctrl-C cannot stop an interrupted command
+    from reporting the state of its payment.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 def show_limits(record: "ProvenRecord", genesis: "Genesis") -> None:
-    """Print the limits in force for the next block and those scheduled for later, followed by the
-    commands that show their signatures.
+    """Print a table of the current and scheduled AML limits. For each governance transaction that
+    set one, also print the command that shows who signed it.
     """
     from tallystick.network.proofs.governance_records import in_force, limits_in
     from tallystick.wallet.core.change_description import SPAN, Names, written_limit

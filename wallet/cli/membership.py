@@ -1,5 +1,7 @@
-"""The `tallystick members` commands, with which a bank activates its spare validator id and the
-governor adds or removes validators.
+"""The `tallystick members` commands, which change the validator set.
+
+A bank can replace its own validator by activating a spare id that the genesis document reserves for
+it. The governor (the participant that administers the network) can add or remove validators.
 """
 
 import json
@@ -124,8 +126,10 @@ def change(
 
 
 def _on_card(text: str) -> str:
-    """Return the `joining` entry of a node descriptor if `text` is the path of one. Otherwise
-    return `text` unchanged.
+    """Resolve a command-line argument that describes a new validator, either directly or as the
+    path of its node descriptor (a JSON file).
+
+    For a path, return the descriptor's `joining` field. Otherwise return the argument unchanged.
     """
     path = Path(text)
     if not text.endswith(".json") or not path.is_file():

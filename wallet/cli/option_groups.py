@@ -21,8 +21,10 @@ T = TypeVar("T")
 
 
 class Group(Generic[T]):
-    """Annotation that expands a parameter into all the parameters of `make`. Groups can be
-    nested.
+    """Annotation that marks a command parameter as a group of command-line options.
+
+    Each parameter of the factory function `make` becomes an option, and the command receives the
+    function's result. Groups can be nested.
     """
 
     def __init__(self, make: Callable[..., T]) -> None:

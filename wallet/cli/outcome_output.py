@@ -234,7 +234,7 @@ def show_details(document: dict[str, Any]) -> None:
 
 
 def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
-    """Return the fraud score finding (rule R28) as a JSON object.
+    """Return the result of the fraud score rule (R28) from a receipt, as a JSON object.
 
     Return None if the rule did not run or the receipt has no findings. Nodes omit findings from
     customers' receipts.
@@ -252,8 +252,8 @@ def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
 
 
 def score_line(found: Mapping[str, Any]) -> str:
-    """Format a `score_document`, such as `R28 HOLD    a fraud score of 85.5 %; 80 % or more is
-    high`.
+    """Format the result of the fraud score rule as one line of text: the rule's decision, the
+    payment's score and the threshold for a high score.
     """
     saw = f"a fraud score of {found['score']}" if found["score"] else "no fraud score"
     return f"{found['rule']} {found['decision']:6}  {saw}; {found['high_from']} or more is high"

@@ -136,8 +136,8 @@ def bad_path(error: OSError) -> BadFile:
 
 
 def _would_mislead(error: BaseException) -> bool:
-    """Return whether the error's usual exit code would imply that nothing was sent or accepted,
-    although no node has said so.
+    """Return whether an error that occurs after a transaction was sent needs a different exit code.
+    Its usual code would wrongly suggest that nothing was sent or accepted.
     """
     if isinstance(error, WalletError) and not isinstance(error, Refused):
         return type(error) is WalletError or exit_code_of(error) == USAGE
@@ -200,7 +200,11 @@ def fail(
     exit_code: int | None = None,
     progress: Mapping[str, object] | None = None,
 ) -> NoReturn:
-    """Print an error as text or JSON, and exit. `progress` adds top-level keys to the JSON."""
+    """Print an error as text or JSON, and exit.
+
+    `progress` describes the work that was completed before the error. Its keys are added to the top
+    level of the JSON output.
+    """
     names = {} if error.reference is None else names_of(error.reference)
     if json:
         document: dict[str, Any] = {

@@ -215,7 +215,9 @@ def import_(
 
 
 def _faults(payees: "PayeeFile", done: "AddedPayees") -> "Sequence[Fault]":
-    """Map the books service's validation errors to the cells of the file."""
+    """Convert the errors that the books service reported for imported payees to errors that point
+    to a line and column of the payee file.
+    """
     return [
         payees.fault(payees.lines[each.place].line, each.field, each.sentence)
         for each in done.wrong

@@ -162,7 +162,9 @@ def raise_(
 
 
 class ValidatorsNotReady(WalletError):
-    """Too few validators signed that they support a protocol level."""
+    """Raised when too few validators have confirmed that they support the target protocol level of
+    an upgrade.
+    """
 
 
 async def _upgrade(
@@ -188,7 +190,8 @@ async def _upgrade(
 async def _upgrade_to_latest(
     wallet: "Wallet", given: "Sequence[ReadyAnswer]", sender: Sender
 ) -> int:
-    """Perform the missing upgrades in order, report them, and return the exit code.
+    """Upgrade the network one protocol level at a time until it reaches the latest level. Print
+    each outcome and return the exit code.
 
     Stops at the first upgrade that does not settle.
     """
@@ -227,7 +230,9 @@ async def _upgrade_to_latest(
 
 
 async def _current_and_latest(wallet: "Wallet") -> tuple[int, int]:
-    """Return the network's level, and the highest level that this release or any node supports."""
+    """Return the network's current protocol level and the latest one, which is the highest that
+    this release or any node supports.
+    """
     from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     found = await wallet.level()
@@ -372,7 +377,9 @@ def _say(found: "NetworkLevel") -> None:
 
 
 def _say_next(found: "NetworkLevel", level: int) -> None:
-    """Print what `level` adds, and whether enough validators support it."""
+    """Print the features that a protocol level adds, and whether enough validators support it for
+    an upgrade.
+    """
     from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     typer.echo(f"\nlevel {level} adds:")

@@ -22,8 +22,10 @@ NOTING_S: Final = 3.0
 async def note_references(
     wallet: "Wallet", named: "Iterable[tuple[AccountId, PaymentId, str]]"
 ) -> None:
-    """Upload the ids that are text references, if the network has a books service. Errors are
-    ignored.
+    """Upload human-readable payment ids, such as invoice numbers, to the books service so that
+    payment lists can show them.
+
+    Do nothing if the network has no books service. Errors are ignored.
     """
     wanted = [each for each in named if is_reference(each[2])]
     for number in reversed(card_numbers_among([text for _, _, text in wanted])):

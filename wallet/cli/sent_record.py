@@ -1,8 +1,8 @@
 """Tracks the transactions that a command has sent, so that a later error never implies that nothing
 was sent.
 
-`command_wallet` updates the record before sending each transaction, and `output.telling` reads it
-when a command fails. A process runs one command, so the record is global.
+`command_wallet` updates the record before sending each transaction, and `output.reporting_errors`
+reads it when a command fails. A process runs one command, so the record is global.
 """
 
 from dataclasses import dataclass, field
@@ -27,8 +27,8 @@ class SentRecord:
         return self.references[0] if len(self.references) == 1 else None
 
     def end(self, exit_code: int) -> None:
-        """Fix the command's exit code and ignore further interrupts. Call this before printing the
-        outcome.
+        """Record the command's final exit code and ignore interrupts from now on. Call this before
+        printing the outcome.
         """
         self.exit_code = exit_code
         ignore_interrupts()

@@ -180,7 +180,10 @@ def _say(record: "ProvenRecord", genesis: "Genesis") -> None:
 
 
 def _labelled(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:
-    """Pair values with their names. Trailing fields are optional, and later releases add more."""
+    """Pair each field of a state record with its name, for display.
+
+    A record may omit trailing fields. Extra fields from a later release are labelled by position.
+    """
     return [
         (names[index] if index < len(names) else f"field {index + 1}", value)
         for index, value in enumerate(values)

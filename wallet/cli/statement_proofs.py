@@ -20,7 +20,9 @@ COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
 
 
 def is_statement(content: bytes) -> bool:
-    """Return whether `content` declares the statement format."""
+    """Return whether a JSON file's leading `format` field identifies it as an account statement
+    with proofs.
+    """
     return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/statement"', content) is not None
 
 

@@ -53,7 +53,8 @@ _STALLED_MESSAGE = (
 
 
 def _settles(nodes: "Sequence[NodeStatus]") -> bool | None:
-    """Return whether any validator is ready, or None if no node responded.
+    """Return whether the network can settle payments, which is assumed if any validator reports
+    that it is ready. Return None if no node responded.
 
     Observers count only if no validator responded. A node is ready if its latest block is recent
     and it is connected to a quorum.
@@ -102,8 +103,10 @@ def _row(node: "NodeStatus") -> dict[str, Any]:
 
 
 def _state(code: str, sentence: str) -> str:
-    """Return the table state for a node that gave no status. The node may be healthy if only the
-    identity provider is down.
+    """Return the label that the status table shows for a node whose status query failed: "down",
+    "no access" or "not asked".
+
+    "not asked" means that the identity provider issued no token, so the node itself may be healthy.
     """
     from tallystick.wallet.transport.endpoints import NOT_ASKED
 

@@ -41,7 +41,8 @@ def send(
     id_: str = "",
     key: bool = True,
 ) -> None:
-    """Unlock the key, run `call` to sign and send a transaction, and print the outcome.
+    """Run a command that sends one transaction: unlock the key, sign and send through the given
+    callback, and print the outcome.
 
     Exits with the outcome's code unless the transaction settled. If `who.approvals` is set, writes
     an approval file and sends nothing.
@@ -96,8 +97,10 @@ class Sender:
     json: bool
 
     def send(self, call: "Callable[[Wallet], Awaitable[Outcome]]") -> None:
-        """Run `call` through the module-level `send` with these options. `call` must use
-        `self.id`.
+        """Send a transaction through the given callback with this command's options, and print the
+        outcome.
+
+        The callback must use `self.id` as the transaction id.
         """
         send(self.who, call, self.json, self.id)
 

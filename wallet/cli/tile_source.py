@@ -1,5 +1,7 @@
-"""Reads history tiles from a directory or a web server. The source need not be trusted, because all
-tile data is verified.
+"""Reads an exported ledger history from a directory or a web server. The export consists of tiles,
+files that each hold part of the Merkle tree of block hashes.
+
+The source need not be trusted, because all tile data is verified.
 """
 
 import http.client
@@ -20,7 +22,8 @@ FILE_BYTES_MAX: Final = bounds.RECEIPT_BYTES_MAX
 
 
 def fetch_from(where: str) -> Callable[[str], bytes]:
-    """Return a `log_tiles.Fetch` function for a directory or URL.
+    """Return a function that reads one file of an exported ledger history from the given directory
+    or URL.
 
     The function raises `Refused` if a file is missing or too large, or if the server does not
     respond.

@@ -95,7 +95,10 @@ class WalletOptions:
         return None
 
     def wallet(self, *, key: bool) -> "Wallet":
-        """Create a wallet that is not connected yet. It can sign only if `key` is true."""
+        """Create a wallet from the command-line options, without connecting it.
+
+        The wallet gets a signer only if `key` is True.
+        """
         from tallystick.wallet.cli.approval_option import DeferredSigner
         from tallystick.wallet.cli.command_wallet import CommandWallet
         from tallystick.wallet.transport.network_file import NetworkFile
@@ -114,8 +117,9 @@ class WalletOptions:
         return CommandWallet(network, signer, account, self.token())
 
     def _root_account(self, network: "NetworkFile") -> "AccountId | None":
-        """Return the root account of the `--as` participant. Approval requests need this because
-        they do not unlock a key.
+        """Return the root account of the bank named by `--as`.
+
+        With `--approvals`, no key is unlocked, so the account cannot be derived from the key.
         """
         from tallystick.wallet.core.tx_builder import Terms
 

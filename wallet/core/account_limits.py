@@ -139,7 +139,9 @@ def limits_of(
 
 
 def _hours(window: object, time_ms: int) -> dict[int, int]:
-    """Return the minor units sent in each hour that is still in the window, by hour number."""
+    """Return how much the account sent in each hour that still counts towards its rolling 24-hour
+    limit. Amounts are in minor units, keyed by hour number.
+    """
     hour, current_minor, _, earlier = msgspec.convert(window, _Window)
     oldest = time_ms // HOUR_MS - HOURS + 1
     return {at: minor for at, minor in (*earlier, (hour, current_minor)) if at >= oldest}

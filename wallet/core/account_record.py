@@ -1,5 +1,5 @@
-"""Decodes an account record from the verified bytes in the state map. The AML windows are left
-undecoded.
+"""Decodes an account's verified state record. The spending totals that the ledger keeps for AML
+limits are left undecoded.
 
 docs/reference/wire-formats.md defines the format. Unknown versions are rejected, so that a balance
 is never misread.

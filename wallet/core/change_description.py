@@ -110,8 +110,8 @@ def grouped_amount(minor: int, asset: str, terms: Terms) -> str:
 
 
 def written_limit(rule: int, limit_minor: int, asset: str, terms: Terms) -> str:
-    """Format a rule's limit: an amount with its asset code, or the fraud score settings for rule
-    R28.
+    """Format the value of an AML limit for display. For most rules it is an amount with its asset
+    code; for the fraud score rule it is a summary of the settings.
     """
     return (
         score_rule(limit_minor)
@@ -126,7 +126,11 @@ def score(points: int) -> str:
 
 
 def score_rule(limit: int) -> str:
-    """Summarize an R28 limit, such as `from 80 %: wait; no score within 50 ms: pass` or `off`."""
+    """Summarize the settings of the fraud score rule in one line: the score threshold, the action
+    for a high score, and the action if no score arrives in time.
+
+    Examples: `from 80 %: wait; no score within 50 ms: pass`, or `off`.
+    """
     rule = ScoreRule.of(limit)
     if rule is None:
         return "off" if limit == SCORES_OFF else f"unknown ({limit})"
@@ -137,8 +141,8 @@ def score_rule(limit: int) -> str:
 def describe_change(
     change: Change, terms: Terms, names: Names, now: GovernanceState | None = None
 ) -> Iterator[str]:
-    """Yield one sentence for each item in a change. If `now` is given, include the current
-    values.
+    """Yield one sentence for each asset, limit, tier and role in a governance change. If the
+    current state is given, also mention the values that are replaced.
     """
     for asset in change.assets:
         cap = grouped_amount(asset.supply_cap_minor, asset.code, terms)
@@ -184,8 +188,8 @@ def _scored(limit: NewLimit) -> str:
 def _review_range_note(
     limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
 ) -> str:
-    """Return a sentence on the amount up to which the fraud score rule can hold payments. Above it,
-    the score is only recorded.
+    """Return a sentence that tells signers the largest payment that a fraud score can put on hold.
+    For larger payments, the score is only recorded.
     """
     rule = ScoreRule.of(limit.limit_minor) if limit.rule == FRAUD_SCORE else None
     if now is None or rule is None or not (rule.high_waits or rule.none_waits):
@@ -210,8 +214,9 @@ def _since(limit: NewLimit, now: GovernanceState | None) -> str:
 
 
 def _before(limit: NewLimit, now: GovernanceState, terms: Terms) -> str:
-    """Describe the current limit and any scheduled ones. A new limit cancels those that would start
-    at or after its own start.
+    """Describe the existing AML limit that a new limit replaces, and any scheduled changes to it.
+
+    The new limit cancels every scheduled change that would take effect at the same block or later.
     """
     next_height = now.height + 1
     decided = [
@@ -242,8 +247,10 @@ def _before(limit: NewLimit, now: GovernanceState, terms: Terms) -> str:
 def _unreachable_limit_note(
     limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
 ) -> str:
-    """Return a warning if the change leaves the per-payment limit above the 24-hour limit, while
-    changing only one of the two.
+    """Return a warning if a governance change would leave the per-payment limit above the 24-hour
+    limit, where no payment could reach it.
+
+    This check applies only if the change sets just one of the two limits.
     """
     other = {1: 4, 4: 1}.get(limit.rule, 0)
     named = (other, limit.asset, limit.tier)

@@ -1,5 +1,5 @@
-"""Parses change files, which are TOML, tolerating the changes that editors and office programs make
-to text.
+"""Parses change files: TOML files that describe governance changes, such as new AML limits. The
+parser tolerates artifacts of editors and word processors, such as typographic quotes.
 
     [[limit]]
     asset = "USD"

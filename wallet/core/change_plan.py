@@ -45,8 +45,11 @@ SCORE_FIELDS: Final = frozenset({"fraud_score", "high_score", "no_score", "score
 
 
 def score_limit(entry: Entry, standing: int | None) -> int:
-    """Return the R28 limit that the four fraud score fields of `entry` specify, as encoded by
-    `ScoreRule`. Omitted fields keep their values from `standing`, the most recently set limit.
+    """Convert the fraud score settings in a change file entry to the single integer in which the
+    ledger stores them.
+
+    `ScoreRule` defines the encoding of this limit (rule R28). Omitted settings keep their values
+    from `standing`, the most recently set limit.
 
     Raises `Refused` with the line number and cause if a field is invalid.
     """
@@ -86,8 +89,10 @@ def _points(entry: Entry) -> int:
 
 
 def _waits(entry: Entry, name: str, otherwise: str) -> bool:
-    """Return True if the field is `wait`, or False if it is `otherwise`. Raise `Refused` for any
-    other value.
+    """Parse a fraud score action from a change file, and return whether it is `wait`, which holds
+    the payment for review.
+
+    `otherwise` is the only other accepted value. Any other value raises `Refused`.
     """
     text = entry.values[name]
     if text.lower() not in ("wait", otherwise):
@@ -114,7 +119,9 @@ SUCCESSOR_AFTER_DAYS: Final = 30
 
 
 class ChangePlanner:
-    """Converts change file entries to the parts of a `Change` for one network."""
+    """Converts the entries of a change file to the limits, tiers, assets and roles of a governance
+    transaction.
+    """
 
     def __init__(self, genesis: Genesis, terms: Terms, entries: Sequence[Entry]) -> None:
         self._genesis, self._terms, self._entries = genesis, terms, entries
@@ -127,13 +134,15 @@ class ChangePlanner:
         self._added = {entry.values["code"] for entry in entries if entry.table == "asset"}
 
     def accounts(self) -> set[AccountId]:
-        """Return the accounts that are assigned a tier or role, whose records must be fetched."""
+        """Return the accounts to which the change file assigns a tier or role. The caller must
+        fetch their current state records.
+        """
         tiers = [self._account(each, "account") for each in self._of("account")]
         return {*tiers, *(self._account(each, "holder") for each in self._of("role"))}
 
     def parts(self, now: GovernanceState) -> Parts:
-        """Return the parts of the change. Raises `Refused` with the line number and cause if an
-        entry is invalid for this network.
+        """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
+        with the line number and cause if an entry is invalid for this network.
         """
         assets = [self._asset(entry) for entry in self._of("asset")]
         limits = list(chain.from_iterable(self._limits(each, now) for each in self._of("limit")))

@@ -1,4 +1,6 @@
-"""The error that reports a held payment from calls that cannot return `Interim`."""
+"""Defines `Held`, the error that reports a payment held for manual review when the caller expects a
+final outcome.
+"""
 
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.errors import OutcomeUnknown

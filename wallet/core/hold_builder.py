@@ -88,7 +88,9 @@ def decide(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Decide:
-    """Build an unsigned decision by `account` on the held payment with the digest `payment`.
+    """Build an unsigned transaction that releases, denies or cancels a held payment.
+
+    `account` is the account that makes the decision, and `payment` is the held payment's digest.
 
     The ledger rejects the decision if the creditor, asset or amount does not match the payment.
     """
@@ -159,8 +161,10 @@ def attest(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Attest:
-    """Build an unsigned attestation by an approved service about the payment with the digest
-    `payment`.
+    """Build an unsigned transaction in which an approved service makes an attestation about a
+    payment, such as a fraud score.
+
+    `payment` is the payment's digest.
 
     By default it stays valid for as long as a payment can be held.
     """

@@ -1,4 +1,5 @@
-"""Marker transactions, which consume an id on the ledger without moving money.
+"""Marker transactions, which use up a payment id on the ledger without moving money, so that no
+payment can be made under that id.
 
 A marker is a transfer from an account to itself. The ledger orders it, consumes its id and rejects
 it with SAME_ACCOUNT. A marker therefore competes with a payment for the same id, and at most one of

@@ -94,8 +94,11 @@ class Proven(Told, PaymentFields):
 
     @property
     def _said(self) -> tuple[object, ...]:
-        """The values that determine equality, excluding the proof. The ledger's outcome includes
-        the block, the reason and any opened account.
+        """The values that are compared to decide whether two outcomes are equal. The proof is
+        excluded.
+
+        They include the outcome that the ledger recorded, with its block, its reason and any opened
+        account.
         """
         recorded = None if self.receipt is None else self.receipt.outcome
         return type(self), self.reference, recorded, self.findings
@@ -217,8 +220,8 @@ class Expired(Proven):
         reference: The transaction's identifiers.
         receipt: The verified receipt, or None if the deadline passed before the transaction was
             ordered.
-        evidence: For a transaction that was never ordered, the statements of f+1 nodes. They are
-            used until `absence` is available.
+        evidence: Reports from f+1 nodes that the transaction was never ordered. They serve as the
+            evidence until the non-inclusion proof (`absence`) is available.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
@@ -313,8 +316,8 @@ class Interim(Proven):
 
     Attributes:
         reference: The transaction's identifiers.
-        receipt: The verified receipt. It is true as of its height and does not indicate the final
-            outcome.
+        receipt: The verified receipt. It shows the payment's state at that block and does not
+            indicate the final outcome.
         state: "queued" while waiting for funds, or "held" while waiting for review.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
@@ -353,8 +356,10 @@ def is_final(outcome: Outcome) -> TypeGuard[FinalOutcome]:
 
 
 def before(outcome: T) -> T:
-    """Mark an outcome as belonging to an earlier call, by setting `settled_before`,
-    `rejected_before` or `expired_before`.
+    """Return a copy of an outcome flagged as the result of an earlier attempt, so that the caller
+    knows that the current call paid nothing.
+
+    The flag is `settled_before`, `rejected_before` or `expired_before`.
     """
     match outcome:
         case Settled():
@@ -367,8 +372,8 @@ def before(outcome: T) -> T:
 
 
 def headroom_minor(outcome: Outcome) -> int | None:
-    """Return the smallest headroom among an outcome's rule findings in minor units, or None if it
-    has no findings.
+    """Return how much the account can still send under its tightest AML limit, in minor units.
+    Return None if the outcome has no AML rule results.
     """
     if isinstance(outcome, Received | Accepted | Pending):
         return None

@@ -148,8 +148,9 @@ def is_signed(badge: Badge, root: RootKeys, digester: Digester) -> bool:
 def check_signed(
     badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "current"
 ) -> None:
-    """Raise `NotSent` unless enough of the bank's keys have signed the credential. `which`
-    describes the keys in the error message.
+    """Raise `NotSent` unless enough of the bank's keys have signed the payee credential.
+
+    `which` describes the keys in the error message, such as "current".
     """
     if not is_signed(badge, root, digester):
         detail = (

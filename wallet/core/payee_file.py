@@ -97,8 +97,10 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
 
 
 def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
-    """Add an error for the first name that is implausible in Windows-1252, or otherwise a warning
-    about the assumed encoding.
+    """Check the names in a payee file that is not UTF-8 and was therefore read as Windows-1252.
+
+    Add an error for the first name that looks garbled. Otherwise, if any name is not ASCII, add a
+    warning about the assumed encoding.
     """
     names = {line.line: line.texts["name"] for line in file.lines}
     for line, name in names.items():

@@ -97,7 +97,9 @@ no unique match.
 
 @dataclass(frozen=True, slots=True)
 class PaymentFile:
-    """A parsed payment file. Every line appears in either `lines` or `faults`."""
+    """A parsed payment file: its valid payments (`lines`) and the errors in all other rows
+    (`faults`).
+    """
 
     lines: tuple[Line, ...]
     faults: tuple[Fault, ...]
@@ -152,7 +154,8 @@ def parse(
 
 
 def _shared_ids(content: bytes, chosen: Table, lines: Sequence[Line]) -> Iterator[str]:
-    """Yield a warning for each other sheet that uses the same ids as `lines`.
+    """Yield a warning for each other sheet of the workbook that uses some of the same payment ids
+    as the sheet being paid.
 
     For example, December's salaries would be treated as already paid if they reused November's ids.
     """

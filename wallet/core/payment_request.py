@@ -228,7 +228,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         Args:
             payer: The paying account.
             number: The attempt number, starting at 0.
-            named: Distinguishes the payments of a request that can be paid more than once.
+            named: The payer's idempotency key, which tells separate payments apart if the request
+                can be paid more than once.
 
         Returns:
             The id, which is the same in every process and on every machine.
@@ -267,8 +268,10 @@ _TEXT: Final = ShortText(Codec(PaymentRequest, bytes_max=2_048), "TALLYSTICK", "
 
 
 def _minor(amount: Decimal) -> int:
-    """Convert an amount to minor units. It must have all of its asset's decimal places, as amounts
-    from the books service do.
+    """Convert an amount to minor units, such as 12.50 to 1250.
+
+    The amount must be written with all of its asset's decimal places, as amounts from the books
+    service are.
     """
     exponent = amount.as_tuple().exponent
     return int(amount.scaleb(-exponent)) if isinstance(exponent, int) else 0

@@ -53,8 +53,10 @@ def is_respelled(before: str, after: str) -> bool:
 
 
 def marks_of(id_text: str) -> frozenset[str]:
-    """Return index keys that an id shares with all of its possible reformattings, so that matches
-    can be found without comparing every pair.
+    """Return normalized forms of a payment id, for use as lookup keys.
+
+    An id shares at least one key with each version that a spreadsheet could turn it into, so
+    matches can be found without comparing every pair.
     """
     marks = {id_text.casefold()}
     if id_text.isdigit():
@@ -70,8 +72,8 @@ def marks_of(id_text: str) -> frozenset[str]:
 
 
 def former_spellings(id_text: str) -> Iterator[str]:
-    """Yield the alternative spellings under which an id may already have been paid, covering
-    reformatting in both directions.
+    """Yield the other ways in which a payment id may have been written when it was paid, such as
+    0001 for 1, or 1 for 0001.
 
     Used when only the hash of an earlier payment's id is known.
     """

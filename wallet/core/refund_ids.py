@@ -1,5 +1,5 @@
-"""Deterministic ids and labels for refunds. All of a payee's programs derive the same ones, so
-nothing is refunded twice.
+"""Derives refund ids and labels deterministically. Every process that issues the same refund
+derives the same id, so the refund is paid only once.
 
 The refunds of a payment are numbered. Each also identifies the payment and carries a 12-byte label
 derived from the payee's name for the refund. `wallet.payment_requests.refunds` ensures that the
@@ -26,8 +26,10 @@ def refund_id(height: int, index: int, number: int) -> PaymentId:
 
 
 def refund_label(place: str, name: str, secret: bytes) -> bytes:
-    """Return the on-ledger label for a named refund, or zeros if `name` is empty. It cannot be
-    guessed without the request's secret.
+    """Hash the name that the payee gave a refund into the label that is stored on the ledger.
+    Return zeros if the name is empty.
+
+    The hash is keyed with the payment request's secret, so the name cannot be guessed without it.
     """
     if not name:
         return bytes(LABEL_BYTES)

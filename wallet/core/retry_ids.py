@@ -36,7 +36,9 @@ def id_text_of_attempt(id_text: str, id_: PaymentId, attempt: int) -> str:
 
 
 def attempt_of(line: Line, attempt: int) -> Line:
-    """Return a copy of `line` with the id of the given attempt."""
+    """Return a copy of a payment file line with the id for the given retry number. Number 0 keeps
+    the original id.
+    """
     if not attempt:
         return line
     text = id_text_of_attempt(line.id_text, line.id, attempt)
@@ -44,7 +46,9 @@ def attempt_of(line: Line, attempt: int) -> Line:
 
 
 def sent_as(line: Line, id_: PaymentId) -> Line:
-    """Return the attempt of `line` that has the id `id_`, or `line` itself if none does."""
+    """Return a payment file line as it was sent under the given id, which may be the id of a retry.
+    Return the line unchanged if the id belongs to none of its retries.
+    """
     if id_ == line.id:
         return line
     later = (attempt_of(line, attempt) for attempt in range(1, ATTEMPTS_MAX + 1))

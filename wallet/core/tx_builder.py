@@ -301,8 +301,10 @@ def activate_spare(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> ActivateSpare:
-    """Build an unsigned transaction in which a bank's root account replaces its validator with its
-    spare id and new keys.
+    """Build an unsigned transaction in which a bank replaces its validator with a new one.
+
+    The new validator has new keys and uses the spare id that the genesis document reserves for the
+    bank. The bank's root account sends the transaction.
     """
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     names = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
@@ -406,7 +408,8 @@ def same_intent(one: Transaction, other: Transaction) -> bool:
 
 
 def _as_transfer(transaction: Transaction) -> Transaction:
-    """Return a form in which a `Payment` and a `Transfer` can be compared.
+    """Normalize the two payment transaction types, `Payment` and `Transfer`, to one form so that
+    their details can be compared.
 
     A `Payment` has no `settle_by_ms`, and names its request in a field of its own.
     """

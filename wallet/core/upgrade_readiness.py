@@ -114,8 +114,8 @@ class Readiness:
 
 
 def wanted_of(members: MemberSet) -> int:
-    """Return the number of validators that must be ready for an upgrade: a quorum plus one, or all
-    of them if that is fewer.
+    """Return how many validators must be ready for a protocol upgrade: one more than a quorum,
+    capped at the total number of validators.
     """
     return min(len(members), members.quorum + 1)
 

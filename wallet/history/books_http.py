@@ -102,7 +102,11 @@ class BooksQueries:
         terms: "Terms",
         nodes: Reader | None = None,
     ) -> None:
-        """`nodes`: queried for the ledger's height, and for receipts that the books service withholds."""
+        """Create a client for account queries to the books service.
+
+        `nodes` is queried for the ledger's height, and for receipts that the books service
+        withholds.
+        """
         self._nodes = nodes
         self._reader = Reader(endpoints, checker, terms)
         self._endpoints = endpoints
@@ -149,8 +153,9 @@ class BooksQueries:
     async def request_payments(
         self, account: "AccountId", commitment: bytes, receipts: bool, reached: int
     ) -> RequestPayments:
-        """Return all payments into the account for a payment request, as of block `reached` or
-        later.
+        """Return all payments that the account has received for one payment request.
+
+        The result covers the ledger at least up to block `reached`.
 
         Raises:
             Untrusted: A payment is repeated, is out of order or belongs to another request.
@@ -179,7 +184,11 @@ class BooksQueries:
             after = page.next
 
     async def returned(self, account: "AccountId", place: str, reached: int) -> ReturnedAnswer:
-        """Return what the bank has returned of an incoming payment, as of block `reached` or later."""
+        """Return how much of an incoming payment the payee's bank has sent back to the payer, or is
+        about to send back.
+
+        The result covers the ledger at least up to block `reached`.
+        """
         path = f"/v1/accounts/{account.hex()}/returns/{place}"
         return await self._get(path, {}, ReturnedAnswer, reached)
 
@@ -254,7 +263,8 @@ class BooksQueries:
         return statement_of(answer, map(decode_line, answer.lines))
 
     async def proven(self, account: "AccountId", filters: Filters, reached: int) -> ProvenStatement:
-        """Fetch a proven statement and verify that it covers the requested period.
+        """Fetch an account statement with its proofs, and verify that it covers the requested
+        period.
 
         `reached` is a height that the ledger had before this call, or 0 if unknown. Raises
         `NotFound` if the books service has no account proofs for the period.
@@ -292,8 +302,11 @@ class BooksQueries:
                 raise Unreachable("the books service did not respond")
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
-        """Tell the books service to store an account's proofs from now on, and to generate them for
-        `period`. Raise `NotFound` if it cannot.
+        """Ask the books service to save proofs of an account's state from now on, for use in
+        verifiable statements.
+
+        If `period` is given, the service also generates the proofs for that past period. Raise
+        `NotFound` if it cannot.
         """
         problem: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         for endpoint in self._endpoints.ordered():
@@ -318,8 +331,10 @@ class BooksQueries:
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
-        """Return the proven outcome of the transaction that consumed an id, or None if there is
-        none up to `min_height`.
+        """Return the verified outcome of the transaction that used a payment id, or None if the id
+        is unused.
+
+        The lookup covers the ledger at least up to block `min_height`.
 
         Raises:
             Archived: The id was used, but the token cannot read receipts.
@@ -353,8 +368,10 @@ class BooksQueries:
         raise Archived(sentence, hint=NO_RECEIPTS_HINT)
 
     async def cases(self, reached: int) -> tuple[CaseAnswer, ...]:
-        """Return the unverified list of held payments. `reached` is the ledger's height, or 0 if
-        unknown.
+        """Return the books service's list of payments that are held for manual review, without
+        verifying it.
+
+        `reached` is the ledger's height, or 0 if unknown.
         """
         page = await self._cases({}, reached)
         found, last = list(page.cases), (0, 0)
@@ -376,8 +393,10 @@ class BooksQueries:
         return found[0]
 
     async def _cases(self, filters: Filters, reached: int) -> CasesAnswer:
-        """Return a page of held payments as of block `reached`, to include recent payments by other
-        clients. If the service lags too far, return what it has.
+        """Fetch one page of the payments that are held for manual review.
+
+        The service first waits until it has indexed block `reached`, so that the page includes
+        recent payments by other clients. If it lags too far, return what it has.
         """
         if reached > self._checker.height:
             try:
@@ -417,9 +436,11 @@ class BooksQueries:
         return await self._get(path, filters, shape, height)
 
     async def height_for_retry(self, error: Denied | NotFound) -> int:
-        """Return the ledger's height if indexing lag could explain the error, else 0.
+        """Return the block height that the books service should reach before a failed query is
+        retried. Return 0 if indexing lag cannot explain the error.
 
-        A books service that has not indexed the opening of an account reports it as foreign or unknown.
+        A books service that has not indexed the opening of an account reports it as foreign or
+        unknown.
         """
         if self._nodes is None or error.code not in UNKNOWN_ACCOUNT_CODES:
             return 0

@@ -31,8 +31,10 @@ still carry the commitment.
 
 
 class Orders:
-    """A cache of one wallet's payment requests, indexed by commitment, so that each incoming
-    payment can carry its order reference.
+    """A cache of the payment requests that a wallet has created, used to label each incoming
+    payment with the merchant's order reference.
+
+    It is indexed by commitment, the hash that identifies a request on the ledger.
 
     The ledger and the books service store only commitments. The application's database decides
     whether an order is paid; see `PaymentRequest.verdict`.
@@ -50,8 +52,8 @@ class Orders:
         return self._known.get(commitment)
 
     def named(self, entry: Entry) -> Entry:
-        """Return the entry with `order` set to its payment request's reference, if that request is
-        cached.
+        """Label a history entry with the order reference of the payment request that it pays.
+        Return the entry unchanged if that request is not cached.
         """
         found = self._known.get(entry.request) if entry.request else None
         return entry if found is None else replace(entry, order=found.reference)
@@ -104,17 +106,23 @@ class BooksClient:
         filters: Filters,
         receipts: bool = False,
     ) -> list[Entry]:
-        """Return an account's history with order references added. See `Wallet.history`."""
+        """Return an account's history, with each payment for a known payment request labelled with
+        its order reference. See `Wallet.history`.
+        """
         found = await self._asking.history(account, limit, newest_first, filters, receipts)
         return [self.orders.named(entry) for entry in found]
 
     async def statement(self, account: "AccountId", filters: Filters) -> Statement:
-        """Return an account statement with order references added. See `Wallet.statement`."""
+        """Return an account statement, with each payment for a known payment request labelled with
+        its order reference. See `Wallet.statement`.
+        """
         found = await self._asking.statement(account, filters)
         return replace(found, entries=tuple(map(self.orders.named, found.entries)))
 
     async def proven(self, account: "AccountId", filters: Filters) -> ProvenStatement:
-        """Fetch and verify a proven statement. See `Wallet.proven_statement`."""
+        """Fetch an account statement with its proofs, and verify it. See
+        `Wallet.proven_statement`.
+        """
         return await self._asking.proven(account, filters, int(await self._reached() or 0))
 
     @property
@@ -129,8 +137,8 @@ class BooksClient:
         return await self._asking.outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:
-        """Wait until the books service has indexed block `height`, or all blocks if the ledger is
-        shorter.
+        """Wait until the books service has indexed the given block. If the ledger has not reached
+        that block yet, wait only for the ledger's latest block.
 
         Raises:
             NotAccepted: With NOT_READY, if the books service is still behind after a few seconds.
@@ -141,13 +149,17 @@ class BooksClient:
     async def request_payments(
         self, account: "AccountId", commitment: bytes, receipts: bool
     ) -> RequestPayments:
-        """Return the payments for a request, as of a block at least as new as the nodes' height."""
+        """Return the payments received for a payment request, after the books service has caught up
+        with the nodes.
+        """
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         found = await self._asking.request_payments(account, commitment, receipts, reached)
         return replace(found, entries=tuple(map(self.orders.named, found.entries)))
 
     async def returned(self, account: "AccountId", place: str) -> ReturnedAnswer:
-        """Return what the bank has returned of an incoming payment, as of the nodes' height."""
+        """Return how much of an incoming payment the payee's bank has sent back to the payer, after
+        the books service has caught up with the nodes.
+        """
         reached = await self._nodes.height(self._endpoints.patience.answer_s)
         return await self._asking.returned(account, place, reached)
 
@@ -193,7 +205,9 @@ class BooksClient:
         await self._asking.note_references(named)
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
-        """Tell the books service to store an account's proofs. See `Wallet.keep_proofs`."""
+        """Ask the books service to save proofs of an account's state, for use in verifiable
+        statements. See `Wallet.keep_proofs`.
+        """
         await self._asking.keep_proofs(account, period)
 
     async def save(self, account: "AccountId", filters: Filters, file: Path) -> int:
@@ -235,7 +249,8 @@ class BooksClient:
         return Incoming(begin, newest, after)
 
     async def _reached(self) -> str | None:
-        """Return the nodes' current height as a position, or None if they do not report it in time.
+        """Return the ledger's current block height, formatted as a stream cursor. Return None if
+        the nodes do not report it in time.
 
         Starting a stream there prevents the books service from presenting an old payment as new.
         """

@@ -75,7 +75,9 @@ class PageAnswer(Struct, frozen=True):
 
 
 class PaymentAnswer(Struct, frozen=True):
-    """The position and status of a payment, for checking whether an id was used."""
+    """The books service's response to a lookup by payment id: the payment's ledger position and
+    status.
+    """
 
     place: Place
     status: Text

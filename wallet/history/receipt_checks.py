@@ -80,7 +80,9 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
 
 
 def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
-    """Return the payment that the receipt of an unrecognised line proves, else an unknown entry."""
+    """Build a history entry from its receipt alone, for a history line that this release does not
+    recognise. If the receipt does not prove a payment at that position, mark the entry as unknown.
+    """
     told = entry_of(line)
     with suppress(Untrusted):
         outcome = checker.receipt_of_place("the books service", line.receipt)
@@ -92,13 +94,17 @@ def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnsw
 
 
 def _unknown(entry: Entry) -> Entry:
-    """Return the entry without the fields that could make it look like a verified payment."""
+    """Mark a history entry as unknown, and clear the fields that could make it look like a verified
+    payment.
+    """
     return replace(entry, status=UNKNOWN, moved=Decimal(0), request=b"", refunds="", receipt=None)
 
 
 def _named(entry: Entry, signed: Transaction) -> Entry:
-    """Set an entry's `request` and `refunds` from the signed transaction. The books service is
-    trusted on whether it refunds a payment of this account.
+    """Fill in which payment request a history entry pays, or which payment it refunds, from the
+    signed transaction.
+
+    The books service is trusted on whether the refunded payment belongs to this account.
     """
     named = named_by(signed)
     place = refunded(named)
@@ -108,8 +114,10 @@ def _named(entry: Entry, signed: Transaction) -> Entry:
 
 
 def check_period(statement: "ProvenStatement", period: str, zone: str, reached: int) -> None:
-    """Raise `Untrusted` unless a verified statement covers the whole period in the given time zone,
-    or all of it up to the height `reached`.
+    """Raise `Untrusted` unless a verified account statement covers the whole requested period.
+
+    The period is interpreted in the time zone `zone`. If it has not ended yet, the statement must
+    extend to block `reached`.
     """
     first, last = (statement.records[at].block.header for at in (0, -1))
     try:
@@ -178,8 +186,11 @@ def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -
 
 
 def _reason(reason: RejectReason | None, told: Entry) -> str:
-    """Return the receipt's reason code, unless it is hidden from the token or unknown to this
-    release.
+    """Return the reason code to show for a payment that did not settle, normally the one in its
+    receipt.
+
+    Keep the books service's value if the service hid the reason from this client, or if this
+    release does not know the code.
     """
     if reason is None:
         return ""

@@ -17,7 +17,7 @@ class ProcessingAnswer(Struct, frozen=True):
 
 
 class RequestPaymentsAnswer(Struct, frozen=True):
-    """One page of the route `request_payments`."""
+    """One page of the books service's response that lists the payments for a payment request."""
 
     lines: tuple[dict[str, Any], ...]
     processing: tuple[ProcessingAnswer, ...]

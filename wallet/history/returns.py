@@ -1,4 +1,6 @@
-"""The books service's response about the returns of an incoming payment."""
+"""The books service's response about how much of an incoming payment the payee's bank has sent back
+to the payer.
+"""
 
 from typing import Annotated
 
@@ -8,7 +10,9 @@ _Minor = Annotated[str, Meta(pattern=r"\A[0-9]{1,30}\Z")]
 
 
 class ReturnedAnswer(Struct, frozen=True):
-    """The response of the route `returned`."""
+    """How much of an incoming payment was sent back to the payer: the settled and the pending
+    amount, in minor units.
+    """
 
     settled_minor: _Minor
     pending_minor: _Minor

@@ -21,7 +21,9 @@ from tallystick.wallet.submission.used_ids import NoOutcome
 
 
 class Returned(NamedTuple):
-    """The amount of a payment's return, in minor units."""
+    """How much of a payment the ISO 20022 gateway has sent back to the payer: the settled and the
+    pending amount, in minor units.
+    """
 
     settled_minor: int = 0
     pending_minor: int = 0
@@ -31,7 +33,8 @@ class Returned(NamedTuple):
 async def returned(
     wallet: PayingWallet, payment: Entry, used: Iterable[ReceiptOutcome], timeout_s: float | None
 ) -> Returned:
-    """Return what the gateway has returned of an incoming payment, or is about to return.
+    """Return how much of an incoming payment the bank's ISO 20022 gateway has sent back to the
+    payer, or is about to send back.
 
     Args:
         used: The outcomes under all used refund ids of the payment.
@@ -70,7 +73,9 @@ async def returned(
 async def _from_root_account(
     wallet: PayingWallet, payment: Entry, id_: PaymentId
 ) -> Returned | None:
-    """Return what the bank has returned from its root account; None if the token cannot tell."""
+    """Return how much of a payment the bank has sent back to the payer from its own root account.
+    Return None if the access token may not look this up or the block was pruned.
+    """
     with suppress(Denied, Archived):
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
         root = wallet.terms.root_account(bank)

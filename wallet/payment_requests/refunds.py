@@ -134,7 +134,9 @@ async def refunded_minor(
 
 
 def _amount_minor(found: Settled | Interim) -> int:
-    """Return the amount of an earlier refund. Guessing it could lead to refunding too much."""
+    """Return the amount of an earlier refund in minor units. Raise `NotSent` if this release cannot
+    decode that refund, because guessing its amount could lead to refunding too much.
+    """
     if later_kind(found.receipt.transaction) is not None:
         detail = (
             "a newer release has refunded this payment; upgrade tallystick to count that refund"
@@ -179,7 +181,11 @@ async def _send(
 
 
 def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
-    """Return an earlier refund. Only a caller that passed `may_wait` expects `Interim`."""
+    """Return an earlier refund's outcome as the result of a repeated refund call.
+
+    If that refund is held for manual review and the caller did not pass `may_wait`, raise `Held`
+    instead.
+    """
     if isinstance(found, Interim) and not may_wait:
         raise Held(found, "An earlier refund is not final")
     return found
@@ -219,8 +225,10 @@ async def _proven(wallet: PayingWallet, payment: Entry | str) -> Entry:
 
 
 async def _entry_at(wallet: PayingWallet, place: str) -> Entry:
-    """Return the account's entry at a position. Its receipt is verified, unless the nodes confirm
-    that the token cannot read receipts.
+    """Fetch the account's history entry at a ledger position, such as 48210-17, and verify its
+    receipt.
+
+    Verification is skipped only if the nodes confirm that the access token cannot read receipts.
     """
     found = PLACE.fullmatch(place.strip())
     if found is None:
@@ -258,8 +266,10 @@ def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
 
 
 def _name(wallet: PayingWallet, payment: Entry, name: str, request: PaymentRequest | None) -> bytes:
-    """Derive the 12-byte label for a refund's name. If the payment has a request, the label cannot
-    be guessed without it.
+    """Hash the name that the caller gave a refund into a 12-byte label for the ledger.
+
+    If the original payment paid a payment request, the hash is keyed with that request's secret, so
+    the name cannot be guessed without it.
     """
     secret = b""
     if payment.request and name:
@@ -285,8 +295,11 @@ def _part(wallet: PayingWallet, payment: Entry, wish_minor: int | None, left_min
 
 
 def _same(found: Settled | Interim, wish_minor: int, name: str) -> Settled | Interim:
-    """Return the earlier refund with the same name. Raise `NotSent` if its amount differs, for
-    example if it was partial and the full remainder is requested now.
+    """Check that a repeated refund has the same amount as the earlier refund with the same name,
+    and return the earlier outcome.
+
+    Raise `NotSent` if the amounts differ, for example if the earlier refund was partial and the
+    full remainder is requested now.
     """
     if wish_minor == found.amount_minor:
         return found

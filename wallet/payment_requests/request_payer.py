@@ -176,8 +176,10 @@ async def _attempt(
     may_wait: bool,
     may_repeat: bool,
 ) -> Outcome:
-    """Pay with the attempt's id, or return the earlier outcome for that id. `may_repeat` is False
-    if the id was generated for this call.
+    """Make one attempt to pay a payment request. If the attempt's id was already used, return the
+    earlier outcome instead.
+
+    `may_repeat` is False if the id was generated for this call.
     """
     # The deadline starts now. If the process is suspended before it signs, the transaction expires
     # and pays nothing.
@@ -252,7 +254,9 @@ def _payment(
 async def done_under(
     wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
-    """Like `outcome_under`, but raise `Held` while the payment is held."""
+    """Return the final outcome of an earlier payment with this id, or None if the id is unused.
+    Raise `Held` if that payment is still held for manual review.
+    """
     found = await outcome_under(wallet, id_, timeout_s)
     if isinstance(found, Interim):
         raise Held(found, "An earlier payment is not final")
@@ -262,7 +266,8 @@ async def done_under(
 async def outcome_under(
     wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> ReceiptOutcome | None:
-    """Return the outcome under one of the account's ids, marked as earlier; None if it is unused.
+    """Return the outcome of the account's earlier payment with this id, or None if the id is
+    unused. The outcome is flagged as the result of an earlier call.
 
     Raises:
         Unreachable: Neither the nodes nor the books service can say whether the id was used.
@@ -278,8 +283,10 @@ async def outcome_under(
 
 
 def is_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
-    """Return whether every id used since `since_ms` stays reserved for as long as a transaction
-    signed now can be ordered.
+    """Return whether the ledger's own duplicate check is enough to prevent paying twice.
+
+    The ledger remembers a used id only for a limited time. The result is True if every id used
+    since `since_ms` is remembered for as long as a transaction signed now can be ordered.
 
     The check allows for `since_ms` coming from a clock that runs ahead.
     """

@@ -178,8 +178,11 @@ class Reader:
             raise NotFound(unknown.message, hint=MAY_COME) from None
 
     async def outcome_of_bytes(self, reference: Reference) -> ReceiptOutcome:
-        """Return the verified outcome of exactly these signed bytes, even if another transaction
-        consumed their id. Raise `NotFound` if no node has it.
+        """Return the verified outcome of one specific signed transaction, identified by the hash of
+        its bytes. Raise `NotFound` if no node has it.
+
+        Unlike a lookup by id, this also finds a transaction that was rejected because another one
+        had used its id.
         """
         account, id_ = reference.account, reference.id
         path = f"/v1/receipts/{account.hex()}/{id_.hex()}?body_id={reference.body_id.hex()}"
@@ -283,8 +286,8 @@ class Reader:
         await self.first("/v1/status", read)
 
     async def height(self, timeout_s: float) -> int:
-        """Return a height that f+1 nodes, and so at least one honest node, have reached. Return 0
-        on timeout.
+        """Return a block height that at least one honest node has reached: the lowest height
+        reported by f+1 nodes. Return 0 on timeout.
         """
         needed = self._checker.members.faults + 1
         # Keyed by TLS key, because two load balancer connections may reach the same node.
@@ -301,7 +304,11 @@ class Reader:
         return min(reached.values(), default=0) if len(reached) >= min(needed, len(known)) else 0
 
     async def _add_heights(self, reached: dict[bytes, int], needed: int, timeout_s: float) -> None:
-        """Query nodes until `needed` have responded. The next node replaces a failed or slow one."""
+        """Ask nodes for their block heights until enough have responded. If a node fails or is
+        slow, ask the next one.
+
+        The heights are added to `reached`, by TLS key, until it has `needed` entries.
+        """
         left, at_once = self._endpoints.ordered(), needed
         running: set[asyncio.Task[tuple[bytes, int | None]]] = set()
         try:
@@ -350,8 +357,8 @@ class Reader:
     async def first(
         self, path: str, read: Callable[[Endpoint, HttpAnswer], T], timeout_s: float | None = None
     ) -> T:
-        """Send a GET request to each node in turn and return the first response that `read`
-        accepts.
+        """Send a GET request to each node in turn, and return the first response that the given
+        callback parses and verifies successfully.
 
         If none is accepted, raise an error that a node returned, or else `Unreachable`.
         """

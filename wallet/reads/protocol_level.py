@@ -143,8 +143,9 @@ async def _caught_up(
 async def _is_behind(
     endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
 ) -> bool:
-    """Return whether a node refused only because it lags: its release supports the level, but its
-    ledger is below it.
+    """Return whether a node that refused to confirm its readiness for a protocol level may only
+    need to catch up. That is the case if its software supports the level but its ledger is still at
+    a lower one.
     """
     if not (isinstance(answer, NotAccepted) and answer.reason is RejectReason.WRONG_LEVEL):
         return False

@@ -77,8 +77,10 @@ class BulkSubmission:
         height_before: int = 0,
         wait: BulkWait = "final",
     ) -> None:
-        """`ended` is called with each transaction's index and its outcome or error, as soon as that
-        is known.
+        """Prepare the bulk submission of a list of signed transactions.
+
+        `ended` is called with each transaction's index and its outcome or error, as soon as that is
+        known.
         """
         self._endpoints = endpoints
         self._checker = checker

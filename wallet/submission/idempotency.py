@@ -69,8 +69,8 @@ class IdempotencyCheck:
     async def before_signing(
         self, transaction: Transaction, timeout_s: float | None
     ) -> FinalOutcome | None:
-        """Return the outcome of an earlier identical payment, however old, or None if the
-        transaction can be signed with its current deadline.
+        """Check before signing whether the same payment was ever made under this id. Return its
+        outcome if so, or None if it is safe to sign the transaction with its current deadline.
 
         Raises:
             NotSent: With ID_TAKEN, if a different payment used the id so long ago that the ledger
@@ -91,14 +91,19 @@ class IdempotencyCheck:
         raise NotSent(RejectReason.ID_TAKEN, detail)
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:
-        """Return the outcome of the transaction that consumed the id if it is the same payment, and
-        None if it differs or cannot be found. Raise `OutcomeUnknown` while it is held.
+        """Return the outcome of an earlier payment with the same id and details as this
+        transaction, or None if none is found.
+
+        Raise `OutcomeUnknown` while that payment is held for manual review.
         """
         first = await self._taker(transaction.account, transaction.id)
         return _ended(first) if first is not None and _is_of(transaction, first) else None
 
     async def outcome_of_taker(self, transaction: Transaction) -> FinalOutcome | None:
-        """Like `outcome`, for a transaction that was rejected with ID_TAKEN.
+        """For a transaction rejected because its id was already used (ID_TAKEN), return the outcome
+        of the payment that used the id. Return None if that was a different payment.
+
+        Raises `OutcomeUnknown` while that payment is held for manual review.
 
         Also raises `OutcomeUnknown` if the transaction that consumed the id cannot be found. It may
         be this same payment, and a caller who is told "rejected" would pay again.
@@ -139,7 +144,9 @@ def _is_of(transaction: Transaction, outcome: ReceiptOutcome) -> bool:
 
 
 def _ended(first: ReceiptOutcome) -> FinalOutcome:
-    """Return the outcome marked as a repeat. Raise `Held` if the payment is still held."""
+    """Return an earlier payment's outcome, flagged to show that the current call paid nothing.
+    Raise `Held` if that payment is still held for manual review.
+    """
     if isinstance(first, Interim):
         raise Held(first, "An earlier payment with this id is not final")
     return before(first)

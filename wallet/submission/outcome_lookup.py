@@ -111,7 +111,9 @@ class OutcomePoller:
 
 
 class _Ordered(Exception):
-    """Raised when a node reports that the transaction was ordered. Carries the reported body id."""
+    """Raised when a node cannot give a non-inclusion proof because the transaction was ordered.
+    Carries the hash of the ordered bytes, as reported by the node.
+    """
 
     def __init__(self, body_id: str) -> None:
         super().__init__(body_id)
@@ -125,8 +127,10 @@ async def absence_of(
     transaction: Transaction,
     reference: Reference,
 ) -> Expired:
-    """Fetch and verify a node's non-inclusion proof for a transaction. Raise `NotFound` while that
-    node's expiry window is still open.
+    """Fetch and verify a node's proof that a transaction was never ordered and never can be.
+
+    Raise `NotFound` if the proof is not available yet. It becomes available shortly after the
+    transaction's deadline, when the node closes the expiry window that contains the deadline.
     """
     path = f"/v1/absences/{reference.account.hex()}/{reference.id.hex()}"
     query = f"digest={reference.digest.hex()}&valid_until_ms={transaction.valid_until_ms}"

@@ -105,8 +105,10 @@ class SubmissionTracker:
         return bool(self._refusals)
 
     def refused(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
-        """Record a non-retryable refusal from the node with this TLS key. Return the error to raise
-        once f+1 validators have refused, else None.
+        """Record that a node has permanently refused the transaction. Return the error to raise
+        once f+1 validators have refused it, and None until then.
+
+        `key` is the node's TLS key hash.
         """
         if why.reason is RejectReason.PAST_DEADLINE:
             self.sent = self.late = True
@@ -121,8 +123,8 @@ class SubmissionTracker:
         return None
 
     def _agree(self, counts: Callable[[NotAccepted | Denied], bool]) -> bool:
-        """Return whether f+1 validators, and so at least one honest one, gave a refusal that
-        satisfies `counts`.
+        """Return whether f+1 validators, and therefore at least one honest validator, refused the
+        transaction for a reason that matches the given predicate.
         """
         told = {key for key, why in self._refusals.items() if counts(why)}
         return self._voices.suffice(told)
@@ -180,8 +182,8 @@ class RetryingSubmission:
         self._last_silence = ""
 
     async def run(self) -> Outcome:
-        """Return an outcome that has reached at least the state `wait`, or raise a
-        `WalletError`.
+        """Submit the transaction and return its outcome once it reaches the state that the caller
+        asked to wait for. Raise a `WalletError` on failure.
         """
         with request_id():
             return marked(await self._run())
@@ -278,8 +280,11 @@ class RetryingSubmission:
             return None
 
     def _hear(self, endpoint: Endpoint, answer: HttpAnswer) -> Outcome | None:
-        """Return the outcome that a response proves, or None to keep trying. Raise a refusal once
-        f+1 validators have given one, or `Untrusted`.
+        """Process one node's response to a submission. Return the outcome if the response proves
+        one, or None to keep trying.
+
+        Raise the refusal error once f+1 validators have refused the transaction. Raise `Untrusted`
+        if the response fails verification.
         """
         try:
             results = read_json(answer, SubmitAnswer).results
@@ -360,8 +365,10 @@ class RetryingSubmission:
             raise self._tracker.closing_error(self._last_silence)
 
     def _stop_if_late(self) -> None:
-        """Give up once the deadline passed more than `after_deadline_s` ago, because no node
-        accepts the transaction any longer.
+        """Stop retrying and raise an error if the transaction's deadline and a grace period have
+        both passed. No node accepts the transaction any longer.
+
+        The grace period is `Timeouts.after_deadline_s`.
         """
         after_ms = self._endpoints.patience.after_deadline_s * 1_000
         if self._now_ms() > self._signed.valid_until_ms + after_ms:
@@ -371,7 +378,9 @@ class RetryingSubmission:
 
 
 def marked_if_earlier(outcome: T, height_before: int) -> T:
-    """Mark the outcome as a repeat if its block predates the current call."""
+    """Flag an outcome as the result of an earlier submission if its block already existed when the
+    current call started.
+    """
     height = outcome.height if isinstance(outcome, Proven) else None
     return outcome if height is None or height > height_before else before(outcome)
 
@@ -443,8 +452,10 @@ async def find_receipt(
 
 
 def receipt_path(reference: Reference, valid_until_ms: int) -> str:
-    """Return the URL path of a transaction's receipt. The deadline lets a node tell whether an
-    unknown transaction could be in a pruned block.
+    """Return the URL path for fetching a transaction's receipt.
+
+    The path includes the transaction's deadline, so that a node that does not know the transaction
+    can tell whether it could be in a pruned block.
     """
     account, id_ = reference.account.hex(), reference.id.hex()
     return f"/v1/receipts/{account}/{id_}?valid_until_ms={valid_until_ms}"

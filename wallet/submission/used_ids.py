@@ -4,7 +4,7 @@ signs with an id that the caller chose.
 The ledger reserves an id for about two days (`id_reserved_ms`) and then allows it to be reused. For
 a later retry, this module finds the original outcome on the nodes, or in the books service if the
 nodes have pruned old blocks. It decides which sources suffice to conclude that an id is unused;
-`Earlier` acts on the result.
+`IdempotencyCheck` acts on the result.
 
 After an "unused" result, sign with a deadline that starts before the lookup. If the process is
 suspended in between, its transaction is then too late to be ordered, and the ledger itself rejects
@@ -58,7 +58,9 @@ UNKNOWN_HINT: Final = "Retry with the same id when the servers are reachable."
 
 
 class Word(StrEnum):
-    """The source of the conclusion that an id has no outcome."""
+    """The source that the wallet relied on to conclude that a payment id is unused: the validators,
+    the books service, or only the ledger's own duplicate check.
+    """
 
     MEMBERS = "members"
     """f+1 validators with the full block history report none, and at least one of them is
@@ -83,8 +85,8 @@ class NoOutcome:
 
     @property
     def ever(self) -> bool:
-        """Whether the result covers the full history, rather than only the ledger's reservation
-        period.
+        """Whether the id is known to be unused in the ledger's entire history. If False, duplicates
+        are prevented only for the roughly two days during which the ledger remembers used ids.
         """
         return self.word is not Word.LEDGER
 
@@ -136,7 +138,9 @@ class UsedIds:
             pause_s = min(2 * pause_s, patience.pause_s_max)
 
     async def _round(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | NoOutcome:
-        """Query each source of history once. Raise `Unreachable` if too few respond."""
+        """Make one attempt to find out whether a payment id was used, asking the validators and, if
+        necessary, the books service. Raise `Unreachable` if too few respond.
+        """
         if time.monotonic() < self._denied_until_s:
             return NoOutcome(Word.LEDGER)
         if self._books.known and time.monotonic() < self._pruned_until_s:
@@ -161,8 +165,8 @@ class UsedIds:
     async def _after_pruning(
         self, members: "_ValidatorLookup", account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
-        """Look up an id in the books service after nodes reported pruned blocks. Raise `Archived`
-        if validators report it as used and no receipt is available.
+        """Look up a payment id in the books service, because the nodes have pruned old blocks.
+        Raise `Archived` if validators report that the id was used but no receipt is available.
         """
         if not self._books.known:
             if members.used:
@@ -192,8 +196,11 @@ class UsedIds:
         return NoOutcome(Word.BOOKS) if found is None else found
 
     async def _recent_height(self) -> int:
-        """Return a recent height that the books service must have reached. The ledger still
-        reserves all ids in later blocks.
+        """Return a recent block height that the books service must have indexed before its report
+        that an id is unused can be trusted.
+
+        Later blocks need no lookup, because the ledger itself still rejects duplicates of their
+        ids.
         """
         recent_s = min(RECENT_S, self._checker.genesis.parameters.max_validity_ms / 4_000)
         if time.monotonic() - self._height_s > recent_s:
@@ -205,8 +212,8 @@ class UsedIds:
 
 
 class _ValidatorLookup:
-    """One round of id lookups on the nodes. It queries f+1 concurrently, and replaces any that
-    cannot answer.
+    """One round of asking the validators whether a payment id was used. It queries f+1 nodes
+    concurrently, and tries another node for each one that cannot answer.
     """
 
     def __init__(
@@ -240,7 +247,9 @@ class _ValidatorLookup:
 
     @property
     def remember(self) -> bool:
-        """Whether f+1 validators report a pruned block in which the id was used."""
+        """Whether f+1 validators report that the payment id was used in a block that they have
+        since pruned.
+        """
         return self._voices.suffice(self._remembering)
 
     @property
@@ -326,7 +335,9 @@ class _Pruned(msgspec.Struct, frozen=True):
 
 
 def _names_a_block(answer: HttpAnswer) -> bool:
-    """Return whether a "pruned" response gives the height of the block that used the id."""
+    """Return whether a node's error response about pruned blocks gives the height at which the
+    payment id was used.
+    """
     try:
         return msgspec.json.decode(answer.body, type=_Pruned).height is not None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

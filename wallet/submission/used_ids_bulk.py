@@ -38,8 +38,8 @@ class _Used(Struct, frozen=True):
 async def perhaps_used(
     endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes]:
-    """Return the ids that the account may have used. For the rest, f+1 validators with the full
-    history report no use.
+    """Return those of the given payment ids that the account may already have used. Every other id
+    is confirmed as unused by f+1 validators that have the full history.
 
     If too few validators can answer, all unchecked ids are returned. That happens with older
     releases, pruned nodes, or a token without read access.
@@ -74,7 +74,9 @@ async def settled_among(
 async def _settled(
     endpoints: Endpoints, checker: Checker, digester: Digester, account: bytes, ids: Sequence[bytes]
 ) -> dict[bytes, Settled]:
-    """Return the settled payments from the first node that proves any."""
+    """Ask each node in turn for the receipts of the given payment ids. Return the verified settled
+    payments from the first node that has any.
+    """
     for endpoint in endpoints.ordered():
         with suppress(Silent, WalletError):
             answer = await _ask(endpoints, endpoint, account, ids, "?receipts=yes")

@@ -35,8 +35,10 @@ _IN_ANY_CASE: Final = {unit.casefold(): assets for unit, assets in _CURRENCIES.i
 
 @dataclass(frozen=True, slots=True)
 class DecimalSign:
-    """A file's decimal separator, and the line and text of the amount that determines it. `mark` is
-    empty if no amount does.
+    """The decimal separator inferred for a file, with the amount and line number from which it was
+    inferred.
+
+    `mark` is the separator, or an empty string if no amount reveals it.
     """
 
     mark: str = ""
@@ -45,8 +47,9 @@ class DecimalSign:
 
 
 def decimal_sign(amounts: Iterable[tuple[int, str]]) -> DecimalSign:
-    """Infer the decimal separator from (line, text) pairs. If both occur, the point wins, because
-    it is the documented separator.
+    """Infer a file's decimal separator from its amounts, given as (line number, text) pairs. If
+    some amounts use a point and others a comma, choose the point, which is the documented
+    separator.
     """
     found = DecimalSign()
     for line, text in amounts:

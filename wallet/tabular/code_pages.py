@@ -40,7 +40,9 @@ def is_garbled(text: str) -> bool:
 
 
 def other_readings(text: str) -> str:
-    """Return how the bytes of `text` read in the two other common code pages, for a message."""
+    """Describe how a garbled name would read in the Central European and Cyrillic code pages, for
+    use in an error message.
+    """
     return ", ".join(
         f"{_decoded_as(text, encoding)!r} in {encoding}"
         for encoding in (_CENTRAL_EUROPEAN, _CYRILLIC)

@@ -57,7 +57,7 @@ class TextTable:
         return self.separator == ","
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the table's rows, as specified by `Table`.
+        """Yield the non-blank rows of the text file in order.
 
         An unclosed quote invalidates only its own line, unless a following line closes it. In that
         case, cells at the `one_line` positions must not contain a separator. Otherwise one missing

@@ -62,8 +62,10 @@ def _moment(text: str) -> datetime:
 
 
 def _with_year_first(text: str) -> str:
-    """Convert a date such as 31.3.2027 to 2027-03-31, and return other text unchanged. With slashes
-    or dashes, the month may come first.
+    """Convert a date such as 31.3.2027 to ISO format (2027-03-31), and return other text unchanged.
+
+    A date written with slashes or dashes may have the month first, so it is refused if it is
+    ambiguous.
     """
     if found := _YEAR_FIRST.fullmatch(text):  # as in East Asia and Hungary
         return f"{found[1]}-{int(found[3]):02}-{int(found[4]):02}"

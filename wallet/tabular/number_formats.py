@@ -158,7 +158,11 @@ def _sections(code: str) -> tuple[_Section, ...]:
 
 
 def _split(code: str) -> Iterator[list[tuple[str, ...]]]:
-    """Yield the tokens of each section of a format code, as `_TOKEN` groups."""
+    """Split a spreadsheet number format into its semicolon-separated sections, and yield the tokens
+    of each.
+
+    Each token is a tuple of the match groups of `_TOKEN`.
+    """
     tokens: list[tuple[str, ...]] = []
     for groups in _TOKEN.findall(code):
         if groups[-1] == ";":

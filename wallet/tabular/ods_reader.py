@@ -196,8 +196,10 @@ class OpenSheet:
     is_grid: bool = True
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the sheet's rows, as specified by `Table`. `one_line` is ignored because cells
-        cannot span rows.
+        """Yield the sheet's non-blank rows in order.
+
+        `one_line` applies only to text files and is ignored, because a sheet's cells cannot span
+        rows.
         """
         sheet = _Sheets(self.place, dict(self.styles))
         try:
@@ -291,5 +293,5 @@ def _seen(held: Decimal, text: str) -> DisplayedNumber:
 
 
 def _rounded(held: Decimal, like: Decimal) -> Decimal:
-    """Round `held` to the same number of decimal places as `like`."""
+    """Round a cell's stored value to the number of decimal places of its displayed value."""
     return held.quantize(like, rounding=ROUND_HALF_UP)

@@ -74,8 +74,10 @@ class SheetTable:
     is_grid: bool = True
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
-        """Yield the sheet's rows, as specified by `Table`. `one_line` is ignored because cells
-        cannot span rows.
+        """Yield the sheet's non-blank rows in order.
+
+        `one_line` applies only to text files and is ignored, because a sheet's cells cannot span
+        rows.
         """
         try:
             for row in _rows(self.book, self.part):
@@ -122,7 +124,9 @@ def sheet_tables(packed: ZipFile) -> list[SheetTable]:
 
 
 def _related(packed: ZipFile, part: str, kind: str) -> dict[str, str]:
-    """Return the paths of the parts of type `kind` that `part` refers to, by relationship id."""
+    """Return the paths of the files of a given type that one file in the xlsx archive links to,
+    keyed by relationship id.
+    """
     folder, _, name = part.rpartition("/")
     return {
         said["Id"]: normpath(join("/", folder, said["Target"])).lstrip("/")
@@ -253,7 +257,7 @@ def _columns(col: Mapping[str, str]) -> set[int]:
 
 
 def _style_at(book: _Book, attributes: Mapping[str, str], name: str) -> _Style:
-    """Return the style to which the attribute `name` refers."""
+    """Return the cell style whose index is stored in the given XML attribute."""
     number = int(attributes.get(name, 0))
     return book.styles[number] if number < len(book.styles) else _Style()
 

@@ -64,7 +64,9 @@ class _Package(ZipFile):
     """
 
     def getinfo(self, name: str) -> ZipInfo:
-        """Return the part. Raises `KeyError` if there is none, `ValueError` if there are several."""
+        """Return the zip entry with this name, ignoring case. Raises `KeyError` if there is none,
+        or `ValueError` if there are several.
+        """
         (part,) = self._parts[_normalized(name)]
         return part
 
@@ -81,8 +83,9 @@ def _normalized(name: str) -> str:
 
 
 def opened(content: bytes) -> ZipFile:
-    """Open a workbook as a zip file. Raises `Refused` if it is too large uncompressed, or one of
-    `BROKEN` if it is not a zip file.
+    """Open a workbook as a zip file. Raises `Refused` if its uncompressed size is too large.
+
+    Content that is not a zip file raises one of the exceptions in `BROKEN`.
     """
     packed = _Package(BytesIO(content))
     # The declared sizes can be trusted, because zipfile stops decompressing at them.
@@ -103,7 +106,9 @@ def no_workbook() -> Refused:
 
 
 def read(packed: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
-    """Parse an XML part and pass its events to `hearer`, yielding after each chunk."""
+    """Parse one XML file in a zipped workbook and pass its events to a handler. Yield after each
+    chunk, so that the caller can process the results incrementally.
+    """
     depth = count = 0
 
     def start(name: str, attributes: dict[str, str]) -> None:

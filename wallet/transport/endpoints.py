@@ -199,7 +199,9 @@ class Endpoints:
         watched: Sequence[EndpointEntry] = (),
         behind: Sequence[EndpointEntry] = (),
     ) -> None:
-        """`watched` lists observers, which are queried only for their status. If `entries` are load
+        """Create a pool of API endpoints.
+
+        `watched` lists observers, which are queried only for their status. If `entries` are load
         balancers, `behind` lists the nodes behind them.
 
         A load balancer counts as several endpoints, because its connections may reach different
@@ -224,8 +226,8 @@ class Endpoints:
 
     @property
     def nodes(self) -> tuple[Endpoint, ...]:
-        """Each node's direct endpoint, for queries about the node itself. Other requests use
-        `all`.
+        """The direct endpoint of each node, bypassing any load balancer. Use these for queries
+        about a particular node, such as its status; other requests use `all`.
         """
         return self._behind or self.all
 
@@ -236,8 +238,8 @@ class Endpoints:
 
     @contextlib.asynccontextmanager
     async def fresh_connection(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
-        """Yield the endpoint or, for a load balancer, a new connection to it that may reach a
-        different node.
+        """Open a new connection if the endpoint is a load balancer, so that the request may reach a
+        different node. Yield any other endpoint unchanged.
         """
         if not isinstance(endpoint.entry, Balancer):
             yield endpoint
@@ -281,7 +283,9 @@ class Endpoints:
         ]
 
     def chance_s(self, endpoint: Endpoint, work: str, asked: int) -> float:
-        """Return the seconds that this node gets for a payment before the next node is also tried.
+        """Return how many seconds to wait for this node's response before also sending the payment
+        to the next node.
+
         `asked` is the number of earlier attempts.
         """
         usual_s, slow_s = self._quickest_s(self._all, work), self._slow_s(self._all, work)
@@ -296,12 +300,18 @@ class Endpoints:
         return min(self.patience.attempt_s, doubled)
 
     def asked(self, endpoint: Endpoint, work: str) -> float:
-        """Record the start of a request and return the current time, to be passed to `took`."""
+        """Record the start of a request to a node, and return the start time for measuring its
+        latency.
+
+        Pass the result to `took`.
+        """
         endpoint.pace(work).asked_s = now_s = self._clock_s()
         return now_s
 
     def took(self, endpoint: Endpoint, work: str, since_s: float, *, done: bool = True) -> None:
-        """Update a node's latency estimate. `done` is False if the request has not finished.
+        """Update a node's latency estimate with the duration of a request.
+
+        `done` is False if the request has not finished.
 
         A faster measurement replaces the estimate. A slower one is averaged with it, because any
         node can be slow once.
@@ -409,7 +419,9 @@ class Endpoints:
         content_type: str = "application/json",
         timeout_s: float,
     ) -> HttpAnswer:
-        """Send one request like `call`, on a `connection` that the caller has already reserved."""
+        """Send one HTTP request to a node and return the response. Unlike `call`, this requires the
+        caller to have reserved a connection already.
+        """
         headers = {"Content-Type": content_type} if body is not None else {}
 
         async def ask() -> tuple[str, HttpAnswer]:

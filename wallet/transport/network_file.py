@@ -154,8 +154,10 @@ class NetworkFile(Struct, frozen=True):
 
 
 def _books(written: Any) -> tuple[EndpointEntry, ...]:
-    """Parse the `books` field. Any other content is ignored, because older files may use this key
-    for an operator's note.
+    """Parse the addresses of the books service from the `books` field of network.json.
+
+    A value that is not a list of endpoints is ignored, because older files may use this key for an
+    operator's note.
     """
     try:
         return msgspec.convert(written, tuple[EndpointEntry, ...])
@@ -164,8 +166,10 @@ def _books(written: Any) -> tuple[EndpointEntry, ...]:
 
 
 def _balancers(written: Any) -> _Balancers:
-    """Parse the `balancers` field, ignoring it if it is an operator's note. Raise `ValidationError`
-    if it has the expected keys but invalid values.
+    """Parse the load balancer addresses from the `balancers` field of network.json.
+
+    A value without the expected keys is ignored, because it may be an operator's note. Raise
+    `ValidationError` if it has those keys but invalid values.
     """
     if not isinstance(written, dict) or not written.keys() & {"endpoints", "books"}:
         return _Balancers()

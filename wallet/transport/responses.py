@@ -69,7 +69,9 @@ class Problem(Struct, frozen=True):
 
 
 class Ordered(Struct, frozen=True):
-    """A node's response when it has no non-inclusion proof because the transaction was ordered."""
+    """A node's response to a request for a non-inclusion proof if the transaction was in fact
+    included in a block.
+    """
 
     body_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
 
@@ -90,7 +92,9 @@ class Headroom(Struct, frozen=True):
 
 
 class AccountAnswer(Struct, frozen=True):
-    """A node's response to an account query. Only `proof` is verifiable; `headroom` is not."""
+    """A node's response to an account query: a proof of the account's state, and the unverified
+    amounts that it may still send under its AML limits.
+    """
 
     proof: AccountProof
     headroom: tuple[Headroom, ...] = ()
@@ -104,8 +108,10 @@ class TransactionAnswer(Struct, frozen=True):
 
 
 class MemberSaid(Struct, frozen=True):
-    """A validator of the latest epoch, as reported by a node. `up` tells whether that node is
-    connected to it, and is None for the node itself.
+    """One entry in a node's report of the current validator set.
+
+    `up` is whether the reporting node is connected to this validator. It is None in the node's own
+    entry.
     """
 
     id: int
@@ -143,8 +149,9 @@ class StatusAnswer(Struct, frozen=True):
 
 
 class BulkResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The result for one transaction in a binary bulk response. Unknown fields are forbidden, so
-    the type limits the nesting depth.
+    """The result for one transaction in a node's binary response to a bulk submission.
+
+    Unknown fields are forbidden, so that a response cannot contain arbitrarily nested data.
     """
 
     state: Annotated[int, Meta(ge=0, le=4)]

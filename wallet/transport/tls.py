@@ -32,8 +32,8 @@ class Credentials:
 
     @property
     def presented(self) -> tuple[Path, Path | None] | None:
-        """The client certificate and key to present: the configured pair, or else the pair that the
-        `AppToken` uses.
+        """The TLS client certificate and private key to present to nodes. If none is configured,
+        use the pair with which the application authenticates to its identity provider.
         """
         if self.certificate is not None:
             return self.certificate, self.private_key
@@ -59,7 +59,9 @@ def authorization(token: str) -> dict[str, str]:
 
 
 class Pinned(ssl.SSLObject):
-    """A TLS connection created by `pinned_context`."""
+    """A TLS connection that accepts only a server with a pinned public key. `pinned_context`
+    creates it.
+    """
 
     key_hash = b""
     """The hash of the server's key, available once the handshake is complete."""

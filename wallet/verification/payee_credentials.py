@@ -99,7 +99,10 @@ class Badges:
         return is_recent and is_signed(badge, keys, self._digester)
 
     def _lock(self, bank: int) -> asyncio.Lock:
-        """Return the lock for one bank's query. A forked process has another event loop."""
+        """Return the lock that serializes lookups of one bank's keys.
+
+        The locks are recreated if the event loop has changed, as it does after a fork.
+        """
         if self._loop is not (loop := asyncio.get_running_loop()):
             self._loop, self._locks = loop, {}
         return self._locks.setdefault(bank, asyncio.Lock())

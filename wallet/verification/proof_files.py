@@ -69,8 +69,9 @@ def verify_receipt(
 ) -> Verdict:
     """Verify a receipt offline, against the genesis document.
 
-    A genuine receipt may belong to another payment, or to a rejected one. If any expectation is
-    given, `ok` also requires that the payment has settled and matches it.
+    A genuine receipt may belong to another payment, or to a rejected one. If you pass any expected
+    values, such as `payee` or `amount`, the verdict's `ok` is True only if the payment has also
+    settled and matches them.
 
     Args:
         receipt: The receipt to verify.
@@ -83,7 +84,7 @@ def verify_receipt(
         request: The payment request that the payment must pay, or its text.
 
     Returns:
-        The verdict. It is true only if the receipt is genuine, settled and as expected.
+        The verdict. It is truthy only if the receipt is genuine, settled and as expected.
 
     Raises:
         NotSent: `request` is not the text of a payment request.
@@ -97,8 +98,8 @@ def verify_receipt(
 def matched_to_request(
     verdict: Verdict, receipt: Receipt, request: PaymentRequest | str
 ) -> Verdict:
-    """Add a check to a receipt's verification result: the payment must satisfy the payment
-    request.
+    """Check that a verified receipt pays the given payment request, and return the verification
+    result with that check added.
     """
     asked = PaymentRequest.read(request) if isinstance(request, str) else request
     if not verdict.ok:

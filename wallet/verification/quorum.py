@@ -9,8 +9,8 @@ from tallystick.wallet.verification.response_checks import Checker
 
 
 class ResponseQuorum:
-    """Counts responses by validator TLS key, so that a validator with two addresses counts once and
-    a load balancer does not count.
+    """Counts how many distinct validators gave a response, identifying each by its TLS key. A
+    validator with two addresses counts once, and a load balancer's own key does not count.
     """
 
     def __init__(self, checker: Checker, endpoints: Endpoints) -> None:
@@ -22,7 +22,9 @@ class ResponseQuorum:
         """
 
     def suffice(self, said: AbstractSet[bytes]) -> bool:
-        """Return whether these TLS keys include enough validators, normally f+1."""
+        """Return whether enough validators, normally f+1, are among the responding nodes. The nodes
+        are identified by their TLS keys.
+        """
         return self.count(said) >= self.needed
 
     def count(self, said: AbstractSet[bytes]) -> int:

@@ -114,8 +114,9 @@ class Checker:
         return MemberSet.of(self._verifier.newest, self.genesis.engine)
 
     def refusal(self, node: str, code: str, detail: str) -> NotAccepted | Denied:
-        """Convert a node's refusal of a transaction to an error. Raise `Untrusted` if the reason
-        code cannot occur before ordering.
+        """Convert a node's refusal to accept a transaction to an SDK error. Raise `Untrusted` if
+        the node gave an invalid reason code, such as one that only executing the transaction can
+        produce.
         """
         reason = BY_CODE.get(code)
         # Both the nodes and the ledger check the payer's keys, so these codes can also occur before
@@ -167,8 +168,11 @@ class Checker:
     def taker_of_id(
         self, node: str, document: object, account: bytes, id_: bytes
     ) -> ReceiptOutcome | None:
-        """Like `receipt_of_id`, but return None if the receipt's transaction did not consume the
-        id.
+        """Verify the receipt of the transaction that used an account's payment id, and return its
+        outcome.
+
+        Return None if the receipt's transaction did not use up the id, because it was unauthorised
+        or was itself rejected as a duplicate.
         """
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         if reason_of(receipt.outcome.reason) in (*_UNAUTHORISED, RejectReason.ID_TAKEN):
@@ -176,15 +180,17 @@ class Checker:
         return self.receipt_of_id(node, document, account, id_, None)
 
     def receipt_of_place(self, node: str, document: object) -> ReceiptOutcome:
-        """Verify any receipt and return its outcome. The caller must check that it is the expected
-        transaction.
+        """Verify a receipt and return its outcome, without checking which transaction it belongs
+        to. The caller must check that.
         """
         receipt = _read(node, "receipt", lambda: receipt_from_document(document))
         self._expect(node, self._verifier.receipt(receipt))
         return outcome_of(receipt, self._exponents)
 
     def payments(self, node: str, data: bytes) -> list[ReceiptOutcome]:
-        """Verify encoded `PaymentProofs` and return their outcomes, or raise `Untrusted`."""
+        """Decode and verify a batch of payment proofs, and return each payment's outcome. Raise
+        `Untrusted` if verification fails.
+        """
         proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
         found = []
         for receipt in receipts_in(proofs):
@@ -193,8 +199,8 @@ class Checker:
         return found
 
     def blocks(self, node: str, data: bytes) -> list[BlockProof]:
-        """Verify encoded `PaymentProofs` and return their certified blocks, or raise
-        `Untrusted`.
+        """Decode a batch of payment proofs, verify that each block in it is final, and return the
+        blocks. Raise `Untrusted` if verification fails.
         """
         proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
         found = [whole(proofs, block) for block in proofs.blocks]
@@ -214,8 +220,8 @@ class Checker:
         return Expired(ours, None, None, (), absence, self._exponents)
 
     def accepted(self, node: str, result: SubmitResult, signed: Signed) -> Accepted:
-        """Verify that f+1 validators signed a batch containing the transaction, or raise
-        `Untrusted`.
+        """Verify a node's claim that f+1 validators have stored the transaction, by checking their
+        signatures on a batch that contains it. Raise `Untrusted` if verification fails.
         """
         siblings = [BodyId(bytes.fromhex(each)) for each in result.siblings]
         batch = bytes.fromhex(result.batch or "")
@@ -270,7 +276,9 @@ class Checker:
         return record
 
     def statement(self, node: str, data: bytes, account: AccountId) -> ProvenStatement:
-        """Verify and return a proven statement for `account`, or raise `Untrusted`."""
+        """Decode an account statement with proofs, verify it and return it. Raise `Untrusted` if it
+        is invalid or belongs to another account.
+        """
         statement = _read(node, "statement", lambda: statement_from_bytes(data))
         if statement.account != account:
             raise Untrusted(f"{node} returned the statement of another account")
@@ -278,8 +286,10 @@ class Checker:
         return statement
 
     def bundle(self, node: str, raw: bytes) -> Bundle:
-        """Decode a receipt bundle and verify its block, or raise `Untrusted`. Each item must still
-        be verified with `bundle_item`.
+        """Decode a bundle of receipts that share one block, and verify that block's proof. Raise
+        `Untrusted` if verification fails.
+
+        Each receipt must still be verified with `bundle_item`.
         """
         bundle = _read(node, "bundle", lambda: BUNDLE.decode(raw))
         self._expect(node, self._verifier.block(bundle.block))
@@ -288,8 +298,8 @@ class Checker:
     def bundle_item(
         self, node: str, bundle: Bundle, item: BundleItem, signed: Signed
     ) -> ReceiptOutcome:
-        """Verify one item of a bundle whose block is already verified, and return the transaction's
-        outcome.
+        """Verify one transaction's receipt from a bundle of receipts that share a block, and return
+        its outcome. The block must already be verified.
 
         This is cheaper than verifying a full receipt. The wallet already has the signed bytes, so
         it skips the signature and digest, and checks only that the block ordered them and that the
@@ -383,8 +393,9 @@ def _reference(wire: WireOutcome) -> Reference:
 
 
 def _findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
-    """Return the AML findings that the receipt discloses. Counts and ratios are omitted, because
-    `RuleFinding` holds only minor units.
+    """Return the AML rule results in a receipt that are expressed as amounts.
+
+    Results that are counts or ratios are omitted, because `RuleFinding` holds only minor units.
     """
     if not isinstance(receipt, Receipt2):
         return tuple([_finding(each) for each in receipt.outcome.findings])

@@ -57,8 +57,10 @@ class AddressVerifier:
             )
 
     async def holder(self, holder: Holder, asked: bytes | None = None) -> Holder:
-        """Verify that the holder's own address, and `asked` if given, belong to its account. Return
-        the holder.
+        """Verify with the nodes an account and Ethereum address pair that the books service
+        reported, and return the pair.
+
+        If `asked` is given, verify that this address also belongs to the account.
         """
         await self.check(holder.account, holder.address)
         if asked is not None:
@@ -89,8 +91,10 @@ class AddressVerifier:
     async def _confirmed(
         self, account: bytes, address: bytes, opened: str, said: "_AddressResponses"
     ) -> bool:
-        """Query f+1 nodes, then the rest if needed, and return whether enough of them confirm the
-        address or cannot check it.
+        """Ask the nodes whether an Ethereum address belongs to an account. Return True if f+1
+        validators confirm it, or if f+1 report that they cannot check it.
+
+        The first f+1 nodes are queried first, and the rest only if needed.
         """
         voices = ResponseQuorum(self._wallet.checker, self._wallet.endpoints)
         path = f"/v1/accounts/{account.hex()}/addresses/{address.hex()}"
@@ -105,8 +109,10 @@ class AddressVerifier:
         self._known.put((account, address), None)
 
     async def _opened(self, account: bytes) -> str:
-        """Return a query string with the position at which the books service says the account was
-        opened. The nodes check that position themselves.
+        """Ask the books service where in the ledger an account was opened, and return that position
+        as a URL query string for the nodes.
+
+        The position is only a hint, which the nodes check themselves.
         """
         try:
             place = await self._books.ask("tallystick_opened", [data(account)])
@@ -119,7 +125,9 @@ class AddressVerifier:
     async def _ask(
         self, endpoint: Endpoint, path: str, opened: str, said: "_AddressResponses"
     ) -> None:
-        """Query one node about an address and record its response in `said`."""
+        """Ask one node whether an Ethereum address belongs to an account, and record its
+        response.
+        """
         try:
             async with self._wallet.endpoints.fresh_connection(endpoint) as way:
                 answer = await self._wallet.endpoints.call(way, "GET", path + opened)

@@ -26,8 +26,10 @@ class EthereumBooks:
     def __init__(
         self, endpoints: "Endpoints", checker: "Checker", height: Callable[[], Awaitable[int]]
     ) -> None:
-        """`height` fetches the ledger's height from the nodes. It is called once, so that reads
-        include everything before the first request.
+        """Create a JSON-RPC client for the books service.
+
+        `height` fetches the ledger's height from the nodes. It is called once, so that reads
+        include everything that was final before the first request.
         """
         self._endpoints = endpoints
         self._checker = checker

@@ -116,8 +116,8 @@ class Payments:
         named: PaymentId | None,
         keep: Callable[[Signed], None],
     ) -> Outcome | None:
-        """Submit a payment and wait until it is accepted, or until it is final if `named` gives an
-        id.
+        """Submit a payment and wait until validators have accepted it. If the caller chose the
+        payment's id, wait for the final outcome instead.
         """
         return await self._wallet.pay(
             AccountId(payee.account),

@@ -27,8 +27,10 @@ class Contracts(Mapping[str, str]):
     """
 
     def __init__(self, assets: Assets, learn: Callable[[bool], None]) -> None:
-        """`learn(needed)` refreshes the asset list from the network. If `needed` is True, it raises
-        `ConnectionError` on failure.
+        """Create the mapping from asset codes to contract addresses.
+
+        The callback `learn(needed)` refreshes the asset list from the network. If `needed` is True,
+        it raises `ConnectionError` on failure.
         """
         self._assets = assets
         self._learn = learn

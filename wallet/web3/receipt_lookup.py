@@ -39,8 +39,8 @@ class Proofs:
         self._reads_nodes: bool | None = None
 
     async def payments(self, places: Collection[Place]) -> "dict[Place, ReceiptOutcome] | None":
-        """Return the verified outcome at each position, or None if the token cannot read receipts,
-        like that of a customer's app.
+        """Return the verified outcome of the payment at each ledger position. Return None if the
+        access token may not read receipts, as with a customer app's token.
 
         Raises `Untrusted` if a proof is missing.
         """
@@ -78,8 +78,8 @@ class Proofs:
         return {_place(each): each for each in outcomes if _place(each) in places}
 
     async def _told(self, places: Sequence[Place], heights: Sequence[int]) -> bytes | None:
-        """Fetch encoded `PaymentProofs`, or return None if the books service is too old to serve
-        them.
+        """Fetch the encoded proofs for the given payments and blocks from the books service. Return
+        None if the service runs an older release that cannot provide them.
         """
         if not self.can_prove_blocks:
             return None
@@ -120,8 +120,10 @@ class Proofs:
         return outcome
 
     async def _sees_receipts(self) -> bool:
-        """Return whether the nodes let this token read the ledger, in which case the books service
-        must return receipts. Raise `Unreachable` if too few respond.
+        """Return whether the nodes allow this access token to read the ledger. If they do, the
+        books service has no valid reason to withhold receipts.
+
+        Raise `Unreachable` if too few nodes respond.
         """
         if self._reads_nodes is None:
             self._reads_nodes = await reads_the_ledger(self._wallet.endpoints, self._wallet.checker)

@@ -179,8 +179,8 @@ class Session:
         self._assets_s = time.monotonic()
 
     async def _added_assets(self) -> Sequence[str]:
-        """Return the asset codes from a node's proof or, if the token cannot read from nodes, from
-        the books service.
+        """Fetch the network's current asset codes, verified by a node's proof. If that fails, for
+        example because the access token may not read from nodes, ask the books service instead.
 
         The fallback is safe because a contract address is derived from the asset code, so a false
         code cannot lead to another asset.
@@ -324,8 +324,8 @@ class Session:
         return await self._asked_again(method, params, reverted)
 
     async def _asked_again(self, method: str, params: Sequence[Any], refusal: RpcError) -> Any:
-        """Repeat a call once the books service has caught up with the wallet. Raise the earlier
-        `refusal` if it does not catch up.
+        """Retry a failed JSON-RPC call once the books service has indexed the latest block that the
+        wallet has seen. Raise the original error if the service does not catch up.
         """
         try:
             return await self._books.ask(method, params, newest=True)

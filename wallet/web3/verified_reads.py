@@ -104,8 +104,8 @@ class ProvenReads:
         return await self._logs(found, params[0] if params else {})
 
     async def changes(self, question: Question, after: int) -> tuple[int, list[Any]]:
-        """Return the height that a filter's poll covers, and the filter's new results since block
-        `after`.
+        """Poll an Ethereum filter for new logs or block hashes after the given block. Return the
+        last block height covered and the verified results.
         """
         asked = [[question.kind, question.filter], hex(after)]
         found = await self._books.ask("tallystick_changes", asked)
@@ -272,7 +272,9 @@ def _is_later_kind(outcome: "ReceiptOutcome") -> bool:
 
 
 def _only(documents: Sequence[Document]) -> Document:
-    """Return the document of the one requested transaction, unless it was omitted."""
+    """Return the single JSON-RPC result for a requested transaction. Raise `RpcError` if it was
+    skipped because this release cannot decode its transaction type.
+    """
     if not documents:
         raise RpcError(
             REFUSED, "This transaction's type requires a newer release. Upgrade the SDK."
@@ -364,8 +366,8 @@ def _list(found: Any) -> list[Any]:
 
 
 def _about(params: Params, document: Document, name: str) -> Document:
-    """Return the document, or raise `Untrusted` if its transaction hash is not the requested
-    one.
+    """Check that a JSON-RPC result has the transaction hash that was requested, and return it.
+    Raise `Untrusted` otherwise.
     """
     if data_from(document[name], name) != data_from(params[0], "The hash", 32):
         raise Untrusted("the books service returned a different payment than requested")
@@ -382,7 +384,9 @@ def _is_block(asked: Any, hash_: str, number: str) -> bool:
 
 
 def _in_order(documents: list[Any], name: str) -> list[Any]:
-    """Return the documents, or raise `Untrusted` if any is duplicated or out of order."""
+    """Check that a list of JSON-RPC results is in ledger order and has no duplicates, and return
+    it. Raise `Untrusted` otherwise.
+    """
     places = [quantity_from(each[name], name) for each in documents]
     if places != sorted(set(places)):
         raise Untrusted("the books service returned duplicate or out-of-order payments")

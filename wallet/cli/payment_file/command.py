@@ -140,7 +140,7 @@ class _RunProgress:
     interrupted: bool = False
 
     def ends(self, lines: Sequence[Line]) -> list[PaymentResult]:
-        """Return the result of each line.
+        """Return the outcome or error of each payment in the file, in file order.
 
         After an interrupt, ID_TAKEN is reported as unknown, because the same payment may have used
         the id.
@@ -148,7 +148,8 @@ class _RunProgress:
         return [self._end(position) for position in range(len(lines))]
 
     def named(self, lines: Sequence[Line]) -> "list[tuple[AccountId, PaymentId, str]]":
-        """Return (account, id, reference) for every line that was ever sent.
+        """Return the account, payment id and text reference of every payment in the file that has
+        been sent, in this run or an earlier one.
 
         Lines from earlier runs are included, because those runs may have stopped before uploading
         their references to the books service.
@@ -265,8 +266,8 @@ async def _submit(
 async def _paid_again(
     wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, PaymentResult]
 ) -> dict[int, PaymentResult]:
-    """Return the outcomes of paid retries, by line position, for lines that an earlier run saw
-    rejected.
+    """Find the payments that were rejected in an earlier run and have since been paid under a new
+    id. Return their outcomes, keyed by position in the payment file.
     """
     from tallystick.wallet.cli.payment_file.retry_rejected import rejected_lines
 
@@ -279,7 +280,9 @@ async def _paid_again(
 
 
 def _was_rejected_before(end: PaymentResult) -> bool:
-    """Return whether the payment failed on the ledger in an earlier run, which consumed its id."""
+    """Return whether the payment was rejected or expired on the ledger in an earlier run, so that
+    its id cannot be used again.
+    """
     if isinstance(end, Rejected):
         return end.rejected_before and end.reason is not RejectReason.ID_TAKEN
     return isinstance(end, Expired) and end.expired_before
@@ -288,7 +291,8 @@ def _was_rejected_before(end: PaymentResult) -> bool:
 async def _first_outcomes(
     wallet: "Wallet", lines: Sequence[Line], ends: Sequence[PaymentResult]
 ) -> list[PaymentResult]:
-    """Replace each ID_TAKEN result with the original outcome if the same payment used the id.
+    """Replace each duplicate-id rejection (ID_TAKEN) with the original payment's outcome if the
+    rejected transaction merely repeated that payment.
 
     This happens when the journal was lost or two runs overlapped.
     """
@@ -307,8 +311,8 @@ async def _first_outcomes(
 
 
 def _is_taken(end: PaymentResult | None) -> bool:
-    """Return whether the result is an ID_TAKEN rejection. The id may have been used by the same
-    payment.
+    """Return whether a payment was rejected because its id was already used (ID_TAKEN), possibly by
+    an earlier attempt at the same payment.
     """
     return isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN
 
@@ -321,8 +325,8 @@ def _never_settles(end: PaymentResult) -> bool:
 
 
 def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
-    """Print the file's errors and exit, unless there are none or --skip-bad leaves valid lines to
-    pay.
+    """If the payment file has errors, print them and exit without sending anything. With
+    --skip-bad, continue instead as long as some lines are valid.
     """
     faults = payments.faults
     if not faults or (job.skip_bad and payments.lines):
@@ -350,8 +354,10 @@ def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
 
 
 def _ask_whether_new() -> None:
-    """Ask the user to confirm that lines with previously used ids are new payments. Non-interactive
-    runs only get a warning.
+    """Ask the user to confirm that payments whose ids were used before are really new, and exit if
+    the user declines.
+
+    Non-interactive runs skip this prompt and only get a warning.
     """
     if not typer.confirm("Are these new payments?", err=True):
         typer.echo("Nothing was sent. Remove the lines that are already paid.", err=True)
@@ -368,8 +374,11 @@ def _print_interrupted_summary(rows: Sequence[Mapping[str, object]]) -> None:
 
 
 def _exit_code(ends: Sequence[PaymentResult]) -> int:
-    """Return the exit code for the most severe result: unknown, then untrusted, unreachable,
-    refused and rejected.
+    """Return the command's exit code, which is that of the most severe result among the file's
+    payments.
+
+    From most to least severe: outcome unknown, response untrusted, network unreachable, refused
+    before ordering, usage error, rejected.
     """
     codes = {exit_code_of(end) if isinstance(end, WalletError) else exit_of(end) for end in ends}
     order = (NOT_FINAL, UNTRUSTED, UNREACHABLE, REFUSED, USAGE, NO)

@@ -155,8 +155,8 @@ def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
 
 
 def _named(line: Line) -> dict[str, str]:
-    """Return the `payee_name` field for a line that identifies its payee by something other than an
-    account id.
+    """Return the `payee_name` JSON field for a payment whose payee was given by name or bank
+    details. Return an empty dict if the payee was given as an account id.
     """
     return {"payee_name": line.payee} if line.payee else {}
 

@@ -55,7 +55,7 @@ ANY_TIME: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class UsedIdPayment:
-    """An earlier payment that has already used an id."""
+    """An earlier payment that used the same id as a line of the current payment file."""
 
     payment: Transfer | Payment
     height: int | None
@@ -89,7 +89,9 @@ class JournalMatches:
 
     @property
     def warning(self) -> str:
-        """The warning to print for the `repeated` lines, or an empty string if there are none."""
+        """A warning that lists the lines already sent from another payment file under the same ids,
+        or an empty string if there are none.
+        """
         if not self.repeated:
             return ""
         journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
@@ -120,7 +122,11 @@ class _EarlierPayment:
 
 
 class _EarlierPaymentIndex:
-    """Index of earlier payments whose ids do not appear in the current file."""
+    """Index of earlier payments, used to detect a line that was already paid under a different
+    spelling of its id.
+
+    It holds only payments whose ids do not appear in the current payment file.
+    """
 
     def __init__(self) -> None:
         self._by_mark: dict[tuple[Intent, str], list[_EarlierPayment]] = defaultdict(list)
@@ -134,7 +140,8 @@ class _EarlierPaymentIndex:
             self._by_mark[each.intent, mark].append(each)
 
     def find(self, line: Line) -> tuple[_EarlierPayment, str] | None:
-        """Return an earlier payment that `line` may duplicate, with its original id text, or None.
+        """Find an earlier payment with the same details as this line and a similar id. Return the
+        payment and its id as originally written, or None.
 
         Each earlier payment is returned at most once.
         """
@@ -164,7 +171,8 @@ def find_journal_matches(
     reserved_ms: int,
     now_ms: int,
 ) -> JournalMatches:
-    """Search other journals for the lines that are missing from the payment file's own journal.
+    """Check whether lines that look new were already sent from another payment file, by searching
+    the journals (local logs of sent payments) of other files.
 
     `folder` is the network directory. `reserved_ms` is how long the ledger reserves an id after the
     transaction's deadline.
@@ -214,8 +222,8 @@ def find_journal_matches(
 
 
 def register_journal(journal: Path, folder: Path) -> None:
-    """Add a journal to the list in the network directory, so that duplicates are detected even if
-    the payment file is moved.
+    """Record a payment journal's path in the network's configuration directory, so that later runs
+    can find it and detect duplicates even if the payment file is moved.
 
     Do nothing if the directory is not writable.
     """
@@ -227,7 +235,9 @@ def register_journal(journal: Path, folder: Path) -> None:
 
 
 def _listed(folder: Path) -> list[Path]:
-    """Return the most recent journals listed in the network directory."""
+    """Return the paths of the payment journals that were most recently registered in the network's
+    configuration directory.
+    """
     try:
         lines = read_bounded(folder / LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
     except (BadFile, ValueError):
@@ -236,8 +246,8 @@ def _listed(folder: Path) -> list[Path]:
 
 
 def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_EarlierPayment]:
-    """Yield this network's payments from every journal that can be found, starting with the file's
-    own journal.
+    """Yield the payments previously signed for this network, from every payment journal found on
+    this computer. The current payment file's journal is read first.
     """
     others = sorted(own.resolve().parent.glob(f"*{JOURNAL}"), key=_age)[-JOURNALS_MAX:]
     paths = dict.fromkeys((own.resolve(), *reversed(_listed(folder)), *reversed(others)))
@@ -272,8 +282,8 @@ def _age(path: Path) -> float:
 
 
 def _names_in_results(journal: Path) -> dict[bytes, str]:
-    """Return the original text of each id, read from the results file. Used for journals that do
-    not record it.
+    """Read an earlier run's results file and map each payment id to the text that the user wrote
+    for it. This is the fallback for journals that do not store that text.
     """
     results = journal.with_name(journal.name.removesuffix(JOURNAL) + RESULTS)
     names: dict[bytes, str] = {}
@@ -288,6 +298,10 @@ def _key(line: Line) -> Key:
 
 
 def _intents(line: Line) -> tuple[Intent, Intent]:
-    """Return the line's two possible `Intent` values: without and with `--may-wait`."""
+    """Return the two tuples of payment details under which a line may have been sent earlier.
+
+    The first includes the line's settlement deadline. The second omits it, as a payment sent with
+    `--may-wait` does.
+    """
     money = line.account, line.creditor, line.asset, line.amount_minor
     return (*money, line.settle_by_ms), (*money, ANY_TIME)

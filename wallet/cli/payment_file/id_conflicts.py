@@ -14,7 +14,10 @@ from tallystick.wallet.core.tx_builder import Terms
 def id_conflict_message(
     line: Line, first: Transaction, height: int | None, terms: Terms, now_ms: int
 ) -> str:
-    """Return the error message for a line whose id was already used by the transaction `first`.
+    """Return the error message for a payment file line whose id was already used by a different
+    transaction.
+
+    `first` is that earlier transaction.
 
     `height` is the block in which `first` settled, or None if that is not known locally.
     """
@@ -45,7 +48,9 @@ def id_conflict_message(
 
 
 def rejected_id_message(id_text: str, reason: str) -> str:
-    """Return the error message for a line that was corrected after being rejected."""
+    """Return the error message for a payment file line that the user corrected after a rejection.
+    It explains that the old id cannot be reused.
+    """
     return (
         f"{id_text} was rejected before ({reason}), so its id cannot be reused. Nothing was paid; "
         "pass --pay-rejected to pay the line under a new id"

@@ -38,8 +38,11 @@ NO_NAMES: Mapping[Key, str] = MappingProxyType({})
 
 
 class _Entry(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One journal record: either a signed transaction (`raw`) with its id as written in the payment
-    file, or the digest of a settled one (`settled`).
+    """One record in a payment file's journal: either a transaction that was signed, or a note that
+    a transaction has settled.
+
+    The first kind sets `raw` and `id`, the id as written in the payment file. The second sets
+    `settled`, the transaction's digest, and `height`.
     """
 
     raw: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$", max_length=ENTRY_BYTES_MAX)] = ""
@@ -94,8 +97,9 @@ class Journal:
         return journal
 
     def note(self, many: Iterable[Signed], names: Mapping[Key, str] = NO_NAMES) -> None:
-        """Durably append transactions that are about to be sent. `names` gives their ids as written
-        in the payment file.
+        """Durably append signed transactions to the journal before they are sent.
+
+        `names` gives their ids as written in the payment file.
         """
         entries = [(each, names.get(_key(each), "")) for each in many]
         self._append(_Entry(raw=each.raw.hex(), id=name) for each, name in entries)
@@ -103,7 +107,11 @@ class Journal:
             self._keep(each, name)
 
     def note_settled(self, heights: Mapping[bytes, int]) -> None:
-        """Append settlement heights by digest, skipping those already recorded."""
+        """Record in the journal the block height at which each transaction settled, skipping those
+        already recorded.
+
+        `heights` is keyed by transaction digest.
+        """
         new = {digest: height for digest, height in heights.items() if digest not in self.settled}
         if new:
             self._append(_Entry(settled=each.hex(), height=height) for each, height in new.items())

@@ -1,4 +1,6 @@
-"""Conversion of payment file lines to ledger keys and transactions."""
+"""Converts each line of a payment file to an unsigned transaction, and to the (account, id) pair
+that identifies it on the ledger.
+"""
 
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -22,7 +24,9 @@ def key_of(line: Line) -> Key:
 def transfer_of(
     wallet: "Wallet", line: Line, now_ms: int = 0, valid_for_ms: int | None = 1
 ) -> "Transfer":
-    """Build the transfer for a line. Without `now_ms`, the result is only suitable for comparing
+    """Build the unsigned transfer for one line of a payment file.
+
+    If `now_ms` is omitted, the transfer has no usable deadline and serves only for comparing
     payment details.
     """
     return transfer(
@@ -41,7 +45,9 @@ def transfer_of(
 def holdable_payment_of(
     wallet: "Wallet", line: Line, now_ms: int, valid_for_ms: int | None
 ) -> "Payment":
-    """Build a holdable payment for a line. It expires no later than the line's `settle_by`."""
+    """Build an unsigned payment that can be held for manual review, from one line of a payment
+    file. It expires no later than the line's settlement deadline.
+    """
     payment = hold_builder.payment(
         wallet.terms,
         account=line.account,
@@ -58,5 +64,7 @@ def holdable_payment_of(
 
 
 def local_time(time: datetime) -> datetime:
-    """Return `time` with this computer's UTC offset on that date."""
+    """Convert a time to this computer's time zone, using the UTC offset that applies on that
+    date.
+    """
     return time.astimezone()

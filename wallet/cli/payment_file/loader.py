@@ -71,7 +71,9 @@ class PaymentFileLoader:
     """Directory entries for the payees that the file does not identify by account id."""
 
     def read(self, content: bytes, account: "AccountId | None") -> PaymentFile:
-        """Parse the payment file, and mark the lines that conflict with a journal as errors."""
+        """Parse the payment file, and report as errors the lines that conflict with payments
+        recorded by earlier runs.
+        """
         self.settled = dict(self.journal.settled)
         payments = self._parsed(content, account)
         if not self.job.pay_rejected:
@@ -103,8 +105,8 @@ class PaymentFileLoader:
         return with_faults(replace(payments, remarks=tuple(remarks)), faults)
 
     def _as_corrected(self, line: Line) -> Line:
-        """Return the line with its latest retry id if it was rejected, corrected and resent from
-        this file. Otherwise return it unchanged.
+        """Switch a payment file line to the id under which it was last sent, if an earlier run
+        corrected it and resent it after a rejection. Return any other line unchanged.
         """
         if key_of(line) not in self.journal.signed or self._was_signed(line):
             return line
@@ -112,7 +114,9 @@ class PaymentFileLoader:
         return next(filter(self._was_signed, later), line)
 
     def _was_signed(self, line: Line) -> bool:
-        """Return whether the journal contains this exact payment under the line's id."""
+        """Return whether an earlier run signed a payment with the same id and details as this line,
+        according to the journal.
+        """
         from tallystick.network.wire.transactions.codec import decode
 
         earlier = self.journal.signed.get(key_of(line))
@@ -164,8 +168,8 @@ class PaymentFileLoader:
         return self.who.run(find, key=False)
 
     def ask(self, payments: PaymentFile) -> PaymentFile:
-        """Look up on the network the payments that are in no local journal, and return the file
-        with any conflicts marked.
+        """Ask the network whether payments that this computer has no record of were already sent
+        from elsewhere. Return the payment file with conflicting lines marked as errors.
 
         Raises `Unreachable` if no node responds.
         """
@@ -191,8 +195,8 @@ class PaymentFileLoader:
         return with_faults(payments, _card_faults(fresh) | known.faults)
 
     def only_rejected(self, payments: PaymentFile) -> PaymentFile:
-        """Return the file with only its paid lines and its rejected lines, the latter under retry
-        ids.
+        """Prepare a payment file for `--pay-rejected`: give each rejected line a new id, keep the
+        lines that are already paid, and skip the rest.
 
         The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
         """
@@ -237,8 +241,10 @@ class PaymentFileLoader:
         return self.journal.signed.get(key_of(line)) or self.moved.get(key_of(line))
 
     def note_settled(self, ends: Sequence[PaymentResult]) -> None:
-        """Record settled payments in the journal for later dry runs. A write failure only causes a
-        warning, because payments do not depend on these records.
+        """Record in the journal which payments have settled, so that a later dry run can show them
+        as paid.
+
+        A write failure only causes a warning, because payments do not depend on these records.
         """
         heights: dict[bytes, int] = {
             end.reference.digest: end.height or 0 for end in ends if isinstance(end, Settled)
@@ -250,16 +256,18 @@ class PaymentFileLoader:
 
 
 def _card_faults(lines: Sequence[Line]) -> dict[int, str]:
-    """Return errors by line number for new payments whose id contains a card number. Banks store
-    ids, so these payments are not sent.
+    """Return an error, keyed by line number, for each new payment whose id contains a payment card
+    number. Such payments are not sent, because banks would store the card number.
     """
     numbers = card_numbers_among([line.id_text for line in lines])
     return {lines[each].number: fault_of(lines[each].id_text, "an id") for each in numbers}
 
 
 def with_faults(payments: PaymentFile, faults: Mapping[int, str]) -> PaymentFile:
-    """Return the payment file with the lines numbered in `faults` removed and reported as errors in
-    the id column.
+    """Return a copy of the payment file in which the given lines are reported as errors instead of
+    being paid.
+
+    `faults` maps line numbers to error messages. Each error is attributed to the id column.
     """
     if not faults:
         return payments

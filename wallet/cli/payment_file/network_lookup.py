@@ -1,4 +1,5 @@
-"""Looks up on the network the payments of a file that are not in this computer's journals.
+"""Asks the network whether the payments in a payment file were already sent, in cases where this
+computer has no record of them.
 
 A colleague may have started paying the file on another computer, and a spreadsheet may have
 reformatted its ids since. This module determines which lines are already paid and which need manual
@@ -59,8 +60,11 @@ class NetworkLookup:
 
 
 async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]) -> NetworkLookup:
-    """Look up on the network the lines that are in no journal. `here` holds the keys of all lines
-    in the file.
+    """Ask the network whether these payment file lines were already sent, under their own ids or
+    under ids that a spreadsheet has since reformatted.
+
+    `lines` are the lines that are in no local journal. `here` holds the (account, id) pairs of all
+    lines in the file.
     """
     known = NetworkLookup()
     found = await outcomes_of(wallet, map(key_of, lines))
@@ -104,8 +108,10 @@ async def outcomes_of(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, Receip
 async def _look_up_together(
     wallet: "Wallet", keys: Sequence[Key], found: dict[Key, ReceiptOutcome]
 ) -> Sequence[Key]:
-    """Look up settled payments in bulk and add them to `found`. Return the keys that still need an
-    individual lookup.
+    """Look up many payments with bulk requests, and return the (account, id) pairs that still need
+    an individual lookup.
+
+    The outcomes of settled payments are added to `found`.
     """
     if len(keys) < BULK_LOOKUP_MIN:
         return keys
@@ -126,8 +132,10 @@ async def _look_up_together(
 async def _paid_again(
     wallet: "Wallet", lines: Iterable[Line], found: Mapping[Key, ReceiptOutcome]
 ) -> dict[Key, ReceiptOutcome]:
-    """Return the settled or held retry of each line whose first attempt failed. `found` holds the
-    outcomes of the first attempts.
+    """For each payment whose first attempt failed, find a retry under a new id that has settled or
+    is held for review, and return its outcome.
+
+    `found` holds the outcomes of the first attempts.
     """
     paid: dict[Key, ReceiptOutcome] = {}
     left = [line for line in lines if _has_failed(found.get(key_of(line)))]
@@ -157,8 +165,10 @@ def _matches_line(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool
 def _applicable_outcome(
     wallet: "Wallet", line: Line, first: ReceiptOutcome, later: ReceiptOutcome | None
 ) -> ReceiptOutcome:
-    """Choose the outcome that applies to a line: that of the retry, unless the line matches only
-    the first attempt.
+    """Choose which outcome to report for a payment file line that may have been sent twice.
+
+    The retry's outcome is used, unless there is no retry or the line's details match only the first
+    attempt.
     """
     if later is None or (
         _matches_line(wallet, line, first) and not _matches_line(wallet, line, later)
@@ -217,7 +227,10 @@ async def _look_for_former_ids(
 def _respelled(
     lines: Iterable[Line], here: Collection[Key], widths: Collection[int] = ()
 ) -> list[tuple[Line, Line]]:
-    """Pair each line with a copy for every alternative spelling of its id that is not in the file.
+    """List the ids that each line may have had before a spreadsheet reformatted it, as pairs of the
+    line and a copy with the former id.
+
+    Ids that another line of the file uses are left out.
 
     If `widths` is not empty, only spellings of those lengths are used.
     """
@@ -248,8 +261,8 @@ def _receipt(outcome: ReceiptOutcome) -> Receipt:
 
 
 def end_of(first: ReceiptOutcome) -> PaymentResult:
-    """Convert an earlier outcome to the result of a line. A payment that is still held is reported
-    as `Held`.
+    """Convert the outcome of a previously sent payment to the result that is reported for its line
+    in the payment file. A payment that is still held for review becomes a `Held` error.
     """
     if isinstance(first, Interim):
         return Held(first, "Sent before under this id")

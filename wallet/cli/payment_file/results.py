@@ -170,8 +170,8 @@ def rejections(results: Path) -> dict[tuple[str, str], str]:
 
 
 def rows_in(results: Path) -> list[dict[str, str]]:
-    """Read the rows of a results file, with ids restored to their form in the payment file. Return
-    an empty list if the file is unreadable.
+    """Read the results file of an earlier `pay --file` run, and remove the spreadsheet escaping
+    from its payment ids. Return an empty list if the file is unreadable.
     """
     try:
         content = read_bounded(results, FILE_BYTES_MAX)
