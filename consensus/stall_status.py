@@ -1,9 +1,10 @@
 """Types that describe what an engine is waiting for: which validators, how many of them, since
 when, and what would unblock it.
 
-`consensus.pbft.stall_status` and `consensus.raft.stall_status` fill in these values. Votes are counted before
-their signatures are verified, so a vote that is reported as received may still turn out to be
-invalid. `node.core` decides whether a wait is too long and adds causes outside the engine.
+`consensus.pbft.stall_status` and `consensus.raft.stall_status` fill in these values. Votes are
+counted before their signatures are verified, so a vote that is reported as received may still turn
+out to be invalid. `node.core` decides whether a wait is too long and adds causes outside the
+engine.
 """
 
 from collections.abc import Collection, Iterable

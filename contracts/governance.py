@@ -7,8 +7,8 @@ rejected as STALE. Digests cover the height, so a change is also stale if the va
 later restored.
 
 A change cannot modify anything else, such as supply, balances, AML totals, serial numbers,
-validators or the protocol level. Record formats are in `tallystick.network.proofs.governance_records`, and
-role lookup is in `tallystick.contracts.roles`.
+validators or the protocol level. Record formats are in
+`tallystick.network.proofs.governance_records`, and role lookup is in `tallystick.contracts.roles`.
 """
 
 from typing import Final

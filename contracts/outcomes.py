@@ -1,7 +1,8 @@
 """The result of executing one transaction: settled, expired, rejected or held, with a reason.
 
-Results that carry no data are shared constants. `tallystick.contracts.state_machine` turns results into
-receipt outcomes, and `tallystick.contracts.holds` handles reviewers' decisions on held payments.
+Results that carry no data are shared constants. `tallystick.contracts.state_machine` turns results
+into receipt outcomes, and `tallystick.contracts.holds` handles reviewers' decisions on held
+payments.
 """
 
 from functools import partial

@@ -45,7 +45,8 @@ class Level(Struct, array_like=True, frozen=True):
 
     number: int
     kinds: tuple[tuple[int, str], ...]
-    """The allowed transaction types, as (number, contract name in `tallystick.contracts.state_machine`).
+    """The allowed transaction types, as (number, contract name in
+    `tallystick.contracts.state_machine`).
 
     `RaiseLevel` is never listed: it is allowed at every level, so that even a faulty level can be
     upgraded.
@@ -60,7 +61,9 @@ class Level(Struct, array_like=True, frozen=True):
     It covers every byte that executing the history produces.
     """
     aml: int = 1
-    """The version of the AML evaluation (see `tallystick.contracts.aml.evaluation.AML_EVALUATORS`)."""
+    """The version of the AML evaluation (see
+    `tallystick.contracts.aml.evaluation.AML_EVALUATORS`).
+    """
     limits: tuple[int, ...] = (1, 4)
     """The AML rules whose limits can be changed."""
     roles: tuple[str, ...] = ("compliance", "governor", "successor")

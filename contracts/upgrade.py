@@ -1,8 +1,8 @@
 """The contract that upgrades the ledger to the next protocol level, effective from the next block.
 
-`tallystick.contracts.protocol_levels` defines the levels. An upgrade must be the only transaction in its
-block, and the block is valid only if the upgrade settles on the parent state. Validators on an
-older release halt at that block, so only the governor may cause it.
+`tallystick.contracts.protocol_levels` defines the levels. An upgrade must be the only transaction
+in its block, and the block is valid only if the upgrade settles on the parent state. Validators on
+an older release halt at that block, so only the governor may cause it.
 
 The transaction carries readiness statements signed by a quorum plus one of the validators. They are
 checked against the block time and the parent's validator set, so every node gets the same result at

@@ -97,8 +97,8 @@ class Campaign:
     """The number of accepted payments that were confirmed as settled."""
 
     async def run(self, minutes: float) -> None:
-        """Inject failures for `minutes`, including at least one of each kind. Raise `ScriptError` if
-        the network does not recover correctly.
+        """Inject failures for `minutes`, including at least one of each kind. Raise `ScriptError`
+        if the network does not recover correctly.
         """
         kinds = ["kill -9", "stop", *(["full disk"] if self.disks else [])]
         town = Town(self.network, pause_s=PAUSE_S)

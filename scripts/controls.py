@@ -2,8 +2,8 @@
 
 Tests are marked with `@pytest.mark.control("PCI 8.2.1", "what it shows")`, and `controls.toml`
 lists what each control requires and who is responsible. Without arguments, this script regenerates
-`docs/security/compliance-controls.md`. With control names ("PCI 8", "GDPR 17", "AML R01"), it runs the tests
-for those controls.
+`docs/security/compliance-controls.md`. With control names ("PCI 8", "GDPR 17", "AML R01"), it runs
+the tests for those controls.
 """
 
 import argparse

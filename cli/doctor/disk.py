@@ -25,7 +25,9 @@ from tallystick.services.db.network_filesystems import network_file_system
 FREE_BYTES_RECOMMENDED: Final = 20_000_000_000
 """Recommended free space in bytes. Each payment takes several hundred bytes until it is pruned."""
 FREE_BYTES_MIN: Final = 5_000_000_000
-"""Minimum free space in bytes, which is also the alert threshold (docs/operations/requirements.md)."""
+"""Minimum free space in bytes, which is also the alert threshold
+(docs/operations/requirements.md).
+"""
 WRITES: Final = 32
 WRITE_BYTES: Final = 4_096
 SLOW_S: Final = 0.02

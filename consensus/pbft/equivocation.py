@@ -9,8 +9,8 @@ A validator compares each incoming message with what it already has:
 - a NEW-VIEW message with the one that started the current view.
 
 These messages are broadcast anyway, so detection needs no extra messages. arXiv 2010.06785 analyzes
-which faulty validators can be identified at all. `consensus.accountability.equivocation_evidence` verifies the
-two signatures.
+which faulty validators can be identified at all. `consensus.accountability.equivocation_evidence`
+verifies the two signatures.
 """
 
 from tallystick.consensus.engine_api import ReportEvidence

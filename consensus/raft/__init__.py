@@ -3,10 +3,10 @@ but no malicious behavior.
 
 `Raft` is the entry point. A good reading order is `consensus.raft.messages`, `consensus.raft.log`,
 `consensus.raft.state`, `consensus.raft.elections`, `consensus.raft.replication`,
-`consensus.raft.follower`, `consensus.raft.countersignatures`, `consensus.raft.read_index_and_transfer` and
-`consensus.raft.engine`. Quorum arithmetic is in `consensus.raft.quorums` and
-`consensus.raft.membership`. Section numbers refer to Ongaro's thesis, and `DIVERGENCE.md` lists
-every difference from it.
+`consensus.raft.follower`, `consensus.raft.countersignatures`,
+`consensus.raft.read_index_and_transfer` and `consensus.raft.engine`. Quorum arithmetic is in
+`consensus.raft.quorums` and `consensus.raft.membership`. Section numbers refer to Ongaro's thesis,
+and `DIVERGENCE.md` lists every difference from it.
 """
 
 from tallystick.consensus.raft.election_timer import jitter_of

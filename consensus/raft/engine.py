@@ -1,10 +1,10 @@
 """The Raft engine's entry point, which dispatches each event to its handler.
 
 The protocol rules are in `consensus.raft.elections`, `consensus.raft.replication`,
-`consensus.raft.follower`, `consensus.raft.countersignatures` and `consensus.raft.read_index_and_transfer`. After
-each event the engine commits and countersigns what it can, forms certificates, requests validation
-of the next block, proposes a block if one is due, and replicates missing entries. On a tick it also
-checks its timers.
+`consensus.raft.follower`, `consensus.raft.countersignatures` and
+`consensus.raft.read_index_and_transfer`. After each event the engine commits and countersigns what
+it can, forms certificates, requests validation of the next block, proposes a block if one is due,
+and replicates missing entries. On a tick it also checks its timers.
 """
 
 from collections.abc import Iterator

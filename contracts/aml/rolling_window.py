@@ -4,7 +4,8 @@ The totals are stored in the account record. The current hour is incomplete, so 
 they cover between 24 and 25 hours. The same funds can circulate many times, so a total can exceed
 the supply cap. Totals therefore saturate instead of overflowing.
 
-Only settled payments are counted. The limit is enforced in `tallystick.contracts.aml.rules.rolling_total`.
+Only settled payments are counted. The limit is enforced in
+`tallystick.contracts.aml.rules.rolling_total`.
 """
 
 from typing import Annotated

@@ -85,7 +85,9 @@ def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> 
 
 
 class _Finder:
-    """XML listener that finds headers and documents, and passes their content to a `DocumentReader`."""
+    """XML listener that finds headers and documents, and passes their content to a
+    `DocumentReader`.
+    """
 
     def __init__(self, schemas: "Schemas | None", in_orders: bool = False) -> None:
         self._schemas = schemas

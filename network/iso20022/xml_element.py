@@ -33,7 +33,9 @@ class Element:
     payments: int = 0
     """The number of payments that the element contains."""
     total: int | None = 0
-    """The sum of their amounts, scaled by `amounts.control_sum_units`, or None if one is unknown."""
+    """The sum of their amounts, scaled by `amounts.control_sum_units`, or None if one is
+    unknown.
+    """
     value: object = None
     """The value built from a payment element, whose children are then discarded."""
     place: int = -1

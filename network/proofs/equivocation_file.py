@@ -54,8 +54,8 @@ def verify_evidence_file(file: EvidenceFile, genesis: Genesis) -> Verdict:
 
 
 def name_of(file: EvidenceFile, genesis: Genesis) -> str:
-    """Return the signer's name in the evidence's epoch. Call this only after `verify_evidence_file` has
-    succeeded.
+    """Return the signer's name in the evidence's epoch. Call this only after `verify_evidence_file`
+    has succeeded.
     """
     listed = file.epochs[-1].members.members if file.epochs else genesis.members
     return next(member.name for member in listed if member.id == file.evidence.signer)

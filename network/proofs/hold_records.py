@@ -4,7 +4,8 @@ Such a statement (an attestation) comes from an approved service, for example wi
 
 A held payment's key starts with the payer's bank, so a bank's reviewers find only their own cases.
 Reviewers are listed in
-`tallystick.network.proofs.governance_records.AppointmentRecord`, and their decisions are applied in `tallystick.contracts.holds`.
+`tallystick.network.proofs.governance_records.AppointmentRecord`. Their decisions
+are applied in `tallystick.contracts.holds`.
 """
 
 from typing import Annotated, Final, Literal

@@ -283,8 +283,9 @@ def id_from_reference(reference: str) -> PaymentId:
     """Derive a deterministic payment id from a payer's reference, such as "INV-2025-118".
 
     Any script is allowed. The text is normalized first, so differences in accent composition, digit
-    width or spacing do not change the id (see `tallystick.network.wire.text_checks.plain`). Validators see
-    the hash and could guess a short reference, so do not put names or account numbers in it.
+    width or spacing do not change the id (see `tallystick.network.wire.text_checks.plain`).
+    Validators see the hash and could guess a short reference, so do not put names or account
+    numbers in it.
     """
     text = plain(reference)
     if not 1 <= len(text) <= REFERENCE_LENGTH_MAX or not is_printable(text):

@@ -2,7 +2,8 @@
 
 This module defines the file format and the names by which records are requested. State hashing is
 in `tallystick.network.proofs.state_proof`, and verification is in
-`tallystick.network.proofs.verifier`. Record contents are specified in docs/reference/wire-formats.md, section 5.
+`tallystick.network.proofs.verifier`. Record contents are specified in
+docs/reference/wire-formats.md, section 5.
 """
 
 import re

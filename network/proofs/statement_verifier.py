@@ -2,10 +2,11 @@
 
 A statement has an account's certified records at two or more points in time, and every payment that
 settled or was held between them. A record contains the balances and the hourly outgoing totals of
-the last 25 hours (docs/reference/wire-formats.md, section 5). Between two records at most 24 hours apart, the
-listed payments must explain both each hourly total and the change in balance. All amounts are
-positive and every payment is proven, so none can be omitted, not even two that cancel out. Held
-payments are not in the hourly totals, so the record also counts how many were held and resolved.
+the last 25 hours (docs/reference/wire-formats.md, section 5). Between two records at most 24 hours
+apart, the listed payments must explain both each hourly total and the change in balance. All
+amounts are positive and every payment is proven, so none can be omitted, not even two that cancel
+out. Held payments are not in the hourly totals, so the record also counts how many were held and
+resolved.
 
 A longer statement is a chain of such intervals. The file format is in
 `tallystick.network.proofs.statement_file`; the books service or a wallet collects the proofs.

@@ -5,9 +5,9 @@ This module defines the checks and their order. It imports only `tallystick.netw
 whether a key was authorized for an account, because the quorum established that during execution.
 
 Outcome rules are in `tallystick.network.proofs.outcome_checks`, exit codes in
-`tallystick.network.proofs.verification_result` and file formats in `tallystick.network.proofs.json_format`. Most
-check messages are published in `tests/vectors/receipts.json` and repeated by the JavaScript
-verifier.
+`tallystick.network.proofs.verification_result` and file formats in
+`tallystick.network.proofs.json_format`. Most check messages are published in
+`tests/vectors/receipts.json` and repeated by the JavaScript verifier.
 """
 
 from collections.abc import Callable

@@ -2,8 +2,9 @@
 
 This module decides when a connection is closed. There is no task or queue per frame: the writer
 sends all frames from one event loop iteration as one message, and the reader calls the sink
-directly. `tallystick.network.transport.peer_connections` manages connections. The protocol logic is in
-`tallystick.network.handshake`, `tallystick.network.peer_rate_limits` and `tallystick.network.send_queue`.
+directly. `tallystick.network.transport.peer_connections` manages connections. The protocol logic is
+in `tallystick.network.handshake`, `tallystick.network.peer_rate_limits` and
+`tallystick.network.send_queue`.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
 """A fixed table of printable characters: Unicode 16.0 without categories C and Z, plus the space.
 
 The table never changes, so all nodes validate names identically on any Python version. It includes
-everything that Python 3.11 to 3.14 consider printable. `tests/unit/network/wire/test_text_checks.py` compares it
-with the running Python's table. The JavaScript verifier has the same ranges in
-`js/src/printable.js`.
+everything that Python 3.11 to 3.14 consider printable.
+`tests/unit/network/wire/test_text_checks.py` compares it with the running Python's table. The
+JavaScript verifier has the same ranges in `js/src/printable.js`.
 """
 
 from typing import Final

@@ -387,7 +387,8 @@ async def block(request: web.Request) -> web.Response:
 def _may_see_receipt(
     parts: ApiParts, principal: Principal, found: Receipt, is_sender: bool = False
 ) -> None:
-    """Raise `Refused` unless the principal may read everything, or owns the payer's or payee's account.
+    """Raise `Refused` unless the principal may read everything, or owns the payer's or payee's
+    account.
 
     The payee's side does not see a held payment before it settles, because that would tip off the
     customer. A token bound to the payee's account sees only settled receipts without findings.

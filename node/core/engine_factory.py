@@ -1,8 +1,8 @@
 """Creates the consensus engine that the genesis document specifies. The choice never changes for a
 network.
 
-Both engines implement `consensus.engine_api.Engine`, so the rest of the node does not depend on which one
-is in use.
+Both engines implement `consensus.engine_api.Engine`, so the rest of the node does not depend on
+which one is in use.
 """
 
 from typing import assert_never

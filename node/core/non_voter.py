@@ -13,7 +13,9 @@ NEVER_MS = 2**62
 
 
 class NonVoterEngine:
-    """A `consensus.engine_api.Engine` for non-voters, which accepts all events and returns no effects."""
+    """A `consensus.engine_api.Engine` for non-voters, which accepts all events and returns no
+    effects.
+    """
 
     __slots__ = ("_height", "_members", "_setup", "_since_ms", "_view")
 

@@ -477,8 +477,8 @@ class Replica:
     def _wakes_ms(self) -> int:
         """Return the next time at which a timer other than the engine's is due.
 
-        A timer that is omitted here fires late without any error. `tests/unit/node/core/test_waking.py`
-        checks for that.
+        A timer that is omitted here fires late without any error.
+        `tests/unit/node/core/test_waking.py` checks for that.
         """
         waits = (
             self._send_on_ms,

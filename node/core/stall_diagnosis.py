@@ -1,5 +1,5 @@
-"""Refines the engine's stall report (`consensus.stall_status`) when the cause is local: missing blocks or
-transactions, the clock, the disk, or a need for operator action.
+"""Refines the engine's stall report (`consensus.stall_status`) when the cause is local: missing
+blocks or transactions, the clock, the disk, or a need for operator action.
 
 The report is computed on request and is not on the payment path. `node.core.outage_timers` tracks
 durations, and `node.core.status_report` builds the rest of the node's status.

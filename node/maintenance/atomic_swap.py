@@ -50,8 +50,8 @@ class StagingFolder:
         return self._folder.has(self._ready)
 
     def open(self, *, from_scratch: bool = False) -> WritableStore:
-        """Open the partially built ledger. Start from scratch if `from_scratch` is True or the ledger
-        cannot be read.
+        """Open the partially built ledger. Start from scratch if `from_scratch` is True or the
+        ledger cannot be read.
         """
         if from_scratch:
             self.drop()

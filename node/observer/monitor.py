@@ -1,8 +1,8 @@
 """Reports an observer's lag, and any divergence found while re-executing blocks.
 
-`node.core.observer_replica` does the re-execution. On a divergence, the observer stops following, keeps its
-diagnostic bundle, and continues to serve the last ledger state that it agreed with until an
-operator stops it. A disk failure exits the process, as it does on a validator.
+`node.core.observer_replica` does the re-execution. On a divergence, the observer stops following,
+keeps its diagnostic bundle, and continues to serve the last ledger state that it agreed with until
+an operator stops it. A disk failure exits the process, as it does on a validator.
 """
 
 import asyncio

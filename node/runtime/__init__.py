@@ -2,6 +2,6 @@
 logs.
 
 Suggested reading order: `clock`, `event_loop` (receive, handle, persist, send), `disk_writer`,
-`signature_workers`, `vote_signer`, `telemetry`, `crash_report`, `server.process.supervisor`. This package contains no payment or
-consensus logic.
+`signature_workers`, `vote_signer`, `telemetry`, `crash_report`, `server.process.supervisor`. This
+package contains no payment or consensus logic.
 """

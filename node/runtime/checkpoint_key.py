@@ -21,7 +21,9 @@ _FILE = re.compile(rf"{_HEADING}\r?\n([0-9a-f]{{64}})\s*")
 
 
 class FileCheckpointSigner:
-    """Signs checkpoints with a secret held in memory; implements `node.core.ports.CheckpointSigner`."""
+    """Signs checkpoints with a secret held in memory; implements
+    `node.core.ports.CheckpointSigner`.
+    """
 
     def __init__(self, path: Path) -> None:
         """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or

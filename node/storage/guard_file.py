@@ -6,7 +6,8 @@ other, so a torn write never damages the last synced record. A slot is `magic 8 
 length u32 ‖ SHA-256 32 ‖ record`, and the hash covers the sequence, length and record. A file with
 no valid slot stops the node.
 
-`consensus.accountability.double_sign_guard` defines the record, and the core checks it against the database.
+`consensus.accountability.double_sign_guard` defines the record, and the core checks it against the
+database.
 """
 
 import fcntl

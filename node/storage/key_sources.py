@@ -104,8 +104,9 @@ def _read(path: Path) -> bytes:
 
 
 def file_system_of(device: int, mounts: str) -> str:
-    """Return the type of the file system on a device, from the text of /proc/self/mountinfo (proc(5)); empty if the
-    device is not listed."""
+    """Return the type of the file system on a device, from the text of /proc/self/mountinfo
+    (proc(5)); empty if the device is not listed.
+    """
     number = f"{os.major(device)}:{os.minor(device)}"
     for line in mounts.splitlines():
         place, _, source = line.partition(" - ")

@@ -1,7 +1,8 @@
 """A key-encryption key that stays inside a PKCS#11 token, identified by an RFC 7512 URI.
 
 The URI has the form
-`pkcs11:token=LABEL;object=LABEL?module-path=/usr/lib/…/module.so&pin-source=file:keys/pin`; `pin-source=env:NAME`
+`pkcs11:token=LABEL;object=LABEL?module-path=/usr/lib/…/module.so&pin-source=file:keys/pin`.
+The form `pin-source=env:NAME`
 also works. The key must be an AES-256 secret key with CKA_WRAP and CKA_UNWRAP. The mechanism is
 CKM_AES_KEY_WRAP, so the same key in a file decrypts the same keyring. Requires python-pkcs11 (the
 `pkcs11` extra). Tested with SoftHSM 2.

@@ -71,7 +71,9 @@ class ResidentTable:
         self.table = table
         self._pages: Pages = [[] for _ in range(256)]
         self._included = [0] * 256
-        """For each page, the number of the last journal row that it includes; 0 if the page was never written."""
+        """For each page, the number of the last journal row that it includes; 0 if the page was
+        never written.
+        """
         self._row_by_row: set[int] = set()
         """Pages whose rows are still stored individually, in the format of earlier releases."""
         for name, page in read(PAGE):

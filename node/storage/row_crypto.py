@@ -1,8 +1,8 @@
 """Per-row hot paths of the store: hashing keys, encrypting rows, and setting and testing Bloom
 filter bits.
 
-`_rows.c` is an optional accelerator (PEP 399) that gives identical results. `row_encryption` chooses the
-keys and counters, and `bloom_filter` decides when a filter can be used.
+`_rows.c` is an optional accelerator (PEP 399) that gives identical results. `row_encryption`
+chooses the keys and counters, and `bloom_filter` decides when a filter can be used.
 """
 
 from collections.abc import Collection, Iterable

@@ -5,11 +5,11 @@ The nonce is counter ‖ salt, and the associated data is the hashed key. A hash
 prefix plus 16 bytes of BLAKE2b (RFC 7693), keyed with the keyring's name key. Tables keyed by
 height keep their plain keys, because the core reads them in order.
 
-**A nonce is never reused with the same key.** A data key is random, belongs to a single `RowEncryptor`,
-and is used only after it is durable in the keyring. A restart, rollback or restore from backup
-always generates a new one. The counter increases with every row or deletion and has 2^32 values;
-the key is replaced after 2^28 rows or 2^40 bytes. With non-random nonces, GCM's security bound for
-that volume is about 2^(2·36) / 2^129 < 2^-56.
+**A nonce is never reused with the same key.** A data key is random, belongs to a single
+`RowEncryptor`, and is used only after it is durable in the keyring. A restart, rollback or restore
+from backup always generates a new one. The counter increases with every row or deletion and has
+2^32 values; the key is replaced after 2^28 rows or 2^40 bytes. With non-random nonces, GCM's
+security bound for that volume is about 2^(2·36) / 2^129 < 2^-56.
 
 The per-batch random salt protects against cloning a running machine. Both clones then use the same
 key and counter, but their salts collide with a probability of only 2^-64.

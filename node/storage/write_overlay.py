@@ -67,7 +67,9 @@ class Overlay:
         self._newest_first = ()
 
     def find(self, key: bytes, default: object) -> object:
-        """Return the newest staged value (None if deleted), or `default` if no layer has the key."""
+        """Return the newest staged value (None if deleted), or `default` if no layer has the
+        key.
+        """
         for pairs in self._newest_first:
             value = pairs.get(key, _ABSENT)
             if value is not _ABSENT:
@@ -79,7 +81,9 @@ class Overlay:
         return keys.difference(*self._newest_first)
 
     def under(self, prefix: bytes) -> dict[bytes, bytes | None]:
-        """Return a copy of all staged pairs whose keys begin with `prefix`, with their newest values."""
+        """Return a copy of all staged pairs whose keys begin with `prefix`, with their newest
+        values.
+        """
         found: dict[bytes, bytes | None] = {}
         for _, pairs in self._layers:
             found.update((key, value) for key, value in pairs.items() if key.startswith(prefix))

@@ -1,8 +1,8 @@
 """Measures the books service's response times for an account with millions of payments: its first
 page, a monthly statement, and a search with no results.
 
-The rows are inserted directly into a SQLite file, as `services.books.projection` would write them. This
-takes a minute or two for five million payments. Every payment involves the busy account, half
+The rows are inserted directly into a SQLite file, as `services.books.projection` would write them.
+This takes a minute or two for five million payments. Every payment involves the busy account, half
 incoming and half outgoing, over sixty days. The queries run in a separate process, so that their
 memory use can be measured.
 """

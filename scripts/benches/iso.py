@@ -145,8 +145,8 @@ def collect_responses(hub: LocalHub, count: int) -> None:
 
 
 def collect_notifications(folder: Path, count: int) -> None:
-    """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError` after
-    `TIMEOUT_S`.
+    """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError`
+    after `TIMEOUT_S`.
     """
     until, told = time.monotonic() + TIMEOUT_S, 0
     while told < count:

@@ -1,9 +1,9 @@
 """Measure the load on existing validators while a new node downloads a snapshot.
 
 A simulated node downloads the snapshot as fast as it is allowed and discards it
-(`benches.snapshot_client`), since a real one would process it on its own machine. First, throughput under
-full load is measured with and without the download. Then the download runs on an idle network,
-which isolates the CPU cost of serving it from other work on this machine.
+(`benches.snapshot_client`), since a real one would process it on its own machine. First, throughput
+under full load is measured with and without the download. Then the download runs on an idle
+network, which isolates the CPU cost of serving it from other work on this machine.
 """
 
 import argparse

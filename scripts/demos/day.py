@@ -5,8 +5,8 @@ The final balances do not depend on the order in which the network settles the p
 payment is either rejected in every order, or is one of several identical payments between the same
 two accounts, so it does not matter which of them fails.
 
-`demos/bank_clients.py` turns the rows into transactions, and `demos/expected_balances.py` computes the expected
-result.
+`demos/bank_clients.py` turns the rows into transactions, and `demos/expected_balances.py` computes
+the expected result.
 """
 
 import argparse

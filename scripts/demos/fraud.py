@@ -1,10 +1,10 @@
 """The `fraud` demo: a model is trained and approved, detects a money mule ring, explains its
 scores, and is rolled back when the payments drift.
 
-The ledger starts with four weeks of ordinary payments from a simulated town (`localnet.backdated_network`). The
-ring follows a pattern that is not in the training data and was written without knowledge of the
-model's features. In the demo it runs in seconds instead of a day. docs/reference/fraud-model-evaluation.md reports how
-often such rings are detected.
+The ledger starts with four weeks of ordinary payments from a simulated town
+(`localnet.backdated_network`). The ring follows a pattern that is not in the training data and was
+written without knowledge of the model's features. In the demo it runs in seconds instead of a day.
+docs/reference/fraud-model-evaluation.md reports how often such rings are detected.
 """
 
 import argparse

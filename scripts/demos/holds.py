@@ -190,8 +190,8 @@ class HeldPaymentsDemo:
         return found
 
     def ask(self, *words: str) -> Facts:
-        """Run a command silently and return its JSON output. Raise `ScriptError` if it reports an error
-        or prints no JSON.
+        """Run a command silently and return its JSON output. Raise `ScriptError` if it reports an
+        error or prints no JSON.
         """
         run = subprocess.run(
             tallystick(*words, "--json"),

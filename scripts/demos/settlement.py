@@ -2,9 +2,9 @@
 every outcome.
 
 It has six chapters: create a network, issue money, settle the payments, reconcile them with an
-independent calculation (`demos.expected_balances`), verify receipts offline, and pay a shop. Nothing is mocked.
-The processes, signatures, SIGKILL and files are real, and the summary is computed from verified
-receipts and certified state.
+independent calculation (`demos.expected_balances`), verify receipts offline, and pay a shop.
+Nothing is mocked. The processes, signatures, SIGKILL and files are real, and the summary is
+computed from verified receipts and certified state.
 """
 
 import argparse

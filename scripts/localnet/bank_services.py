@@ -105,8 +105,8 @@ class BankServices:
         self.network.kill(self.name_of(what))
 
     def wait_for(self, what: str, timeout_s: float = 180.0) -> None:
-        """Wait until the service responds. Raise `ScriptError` with the tail of its log if it does not
-        start.
+        """Wait until the service responds. Raise `ScriptError` with the tail of its log if it does
+        not start.
         """
         context = pinned_tls_context(self.folder / "keys" / "tls.crt")
         client = HttpsClient("127.0.0.1", self.port + (what == HUB), context, timeout_s=3)
@@ -120,7 +120,9 @@ class BankServices:
         )
 
     def must(self, *words: str) -> dict[str, Any]:
-        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it fails."""
+        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it
+        fails.
+        """
         done = self.run(*words, "--json")
         if done.returncode != 0:
             raise ScriptError(

@@ -276,8 +276,8 @@ def outcomes(reply: Reply) -> dict[bytes, Outcome]:
 async def settle(
     client: NodeClient, raws: Sequence[bytes], timeout_ms: int = 30_000
 ) -> list[Outcome]:
-    """Submit transactions in batches and return their outcomes in order. Raise `ScriptError` if any is
-    not accepted or does not become final.
+    """Submit transactions in batches and return their outcomes in order. Raise `ScriptError` if any
+    is not accepted or does not become final.
     """
     results: list[Outcome] = []
     for start in range(0, len(raws), BATCH):

@@ -65,8 +65,8 @@ class ScoredNetwork(LocalNetwork):
         return account
 
     def said(self, *words: str) -> dict[str, Any]:
-        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it reports
-        an error.
+        """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it
+        reports an error.
         """
         command = tallystick(*words, "--json")
         run = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)

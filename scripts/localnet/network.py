@@ -79,7 +79,9 @@ class ChildProcess:
         return self.process.poll() is None
 
     def wait_for_announcement(self) -> None:
-        """Wait for the first line of standard output, which a server prints once it is listening."""
+        """Wait for the first line of standard output, which a server prints once it is
+        listening.
+        """
         if self.process.stdout is None or not self.process.stdout.readline():
             raise ScriptError(f"{self.name} did not start:\n{tail(self.log)}")
 
@@ -351,8 +353,8 @@ class LocalNetwork:
         return {key: float(value) for key, _, value in (line.rpartition(" ") for line in lines)}
 
     def wait_ready(self, name: str, timeout_s: float = 120.0) -> None:
-        """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the process
-        exits or times out.
+        """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the
+        process exits or times out.
         """
         self.running[name].wait_ready(lambda: self.get(name, "/readyz"), timeout_s)
 
@@ -406,8 +408,8 @@ class LocalNetwork:
 
 
 def wait_until(true: Callable[[], object], otherwise: str, seconds: float = START_S) -> None:
-    """Poll until `true()` returns a true value. After `seconds`, raise `ScriptError` with the message
-    `otherwise`.
+    """Poll until `true()` returns a true value. After `seconds`, raise `ScriptError` with the
+    message `otherwise`.
     """
     end = time.monotonic() + seconds
     while not true():

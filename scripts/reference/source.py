@@ -138,7 +138,9 @@ def bases(kind: Definition) -> list[Definition]:
 
 
 def members(kind: Definition, inherited: bool = True) -> dict[str, Definition]:
-    """Return a class's members by name, including the documented attributes that `__init__` sets."""
+    """Return a class's members by name, including the documented attributes that `__init__`
+    sets.
+    """
     found: dict[str, Definition] = {}
     for base in bases(kind) if inherited else ():
         found = members(base) | found
@@ -153,6 +155,8 @@ def members(kind: Definition, inherited: bool = True) -> dict[str, Definition]:
 
 
 def field_docstrings(kind: type) -> dict[str, str]:
-    """Return the docstring of each field of an imported class, or an empty string if it has none."""
+    """Return the docstring of each field of an imported class, or an empty string if it has
+    none.
+    """
     found = definitions(kind.__module__)[kind.__name__]
     return {name: member.docstring for name, member in members(found).items()}

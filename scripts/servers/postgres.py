@@ -46,8 +46,8 @@ class Cluster:
         return self.kept.folder / self.name
 
     def run(self, program: str, *words: str, said: str = "") -> str:
-        """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError` if
-        it fails.
+        """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError`
+        if it fails.
         """
         run = subprocess.run(
             [str(programs() / program), *words],

@@ -115,7 +115,9 @@ def _issuer_key(entry: object, where: str) -> tuple[str, IssuerKey]:
 
 
 def _algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are none."""
+    """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are
+    none.
+    """
     kind, curve = entry.get("kty"), entry.get("crv")
     algorithms = _ALGORITHMS_OF.get((str(kind), None if kind == "RSA" else str(curve)))
     if algorithms is None:

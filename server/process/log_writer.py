@@ -62,7 +62,9 @@ class LogOutput:
         """Number of dropped lines already reported in the log."""
 
     def write(self, text: str) -> int:
-        """Queue a line, or drop it if the queue is full. Returns the text's length, as a stream does."""
+        """Queue a line, or drop it if the queue is full. Returns the text's length, as a stream
+        does.
+        """
         line = text.encode("utf-8", "replace")
         with self._changed:
             # Threads no longer run during interpreter shutdown, and starting one would hang.

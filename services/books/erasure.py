@@ -146,7 +146,8 @@ async def payments_of(books: Books, account: bytes) -> list[Line]:
 async def erase(
     books: Books, kinds: Sequence[Kind], subject: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
-    """Erase a person. The caller checks balances and the retention period (`SubjectData.obstacles`).
+    """Erase a person. The caller checks balances and the retention period
+    (`SubjectData.obstacles`).
 
     Args:
         books: The store and its vault.
@@ -158,8 +159,8 @@ async def erase(
         The number of destroyed keys, and the number of deleted records of each kind.
 
     Raises:
-        OperationalError: A legal hold applies, or the key database cannot be scrubbed. Nothing
-            was erased.
+        OperationalError: A legal hold applies, or the key database cannot be scrubbed. Nothing was
+            erased.
         ScrubFailed: The person was erased, but remains of the keys are still on disk.
     """
     vault = books.keys

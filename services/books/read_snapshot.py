@@ -2,8 +2,8 @@
 
     page = await books.ask(history, viewer, account, wanted)
 
-Here `history(look, …)` is a plain function whose first argument is the snapshot (`ReadSnapshot`). Each
-response is built from one snapshot, so its height and balances are always consistent.
+Here `history(look, …)` is a plain function whose first argument is the snapshot (`ReadSnapshot`).
+Each response is built from one snapshot, so its height and balances are always consistent.
 """
 
 import asyncio

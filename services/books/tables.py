@@ -151,8 +151,8 @@ class Tables:
     totals.
     """
     stretches: Table
-    """The lowest balance in each chunk of `CHUNK_ENTRIES` entries per account and asset, keyed by its
-    end.
+    """The lowest balance in each chunk of `CHUNK_ENTRIES` entries per account and asset, keyed by
+    its end.
     """
     changes: Table
     """The signed bytes of each settled change to limits, tiers, assets or roles, keyed by position.

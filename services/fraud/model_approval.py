@@ -3,7 +3,8 @@ active.
 
 Each decision includes the hash of the previous one, so decisions cannot be omitted, reordered or
 replayed. A model becomes active when a person other than its author approves it. Until then it runs
-in shadow mode alongside the active model. The signers' keys are configured in `services.fraud.config`.
+in shadow mode alongside the active model. The signers' keys are configured in
+`services.fraud.config`.
 """
 
 import fcntl

@@ -1,7 +1,8 @@
 """Builds a model: generates examples, trains and evaluates the model, and writes its directory and
 model card.
 
-The evaluation itself is in `services.fraud.scenario_evaluation`, and its formatting in `services.fraud.model_card`.
+The evaluation itself is in `services.fraud.scenario_evaluation`, and its formatting in
+`services.fraud.model_card`.
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,8 @@
 
 The books service lags slightly behind the ledger. Without this module, five simultaneous payments
 would each be scored as the payer's first. A payer's earlier in-flight payments are therefore
-treated as settled. They are kept out of the main `PaymentHistory`, which depends only on the ledger.
+treated as settled. They are kept out of the main `PaymentHistory`, which depends only on the
+ledger.
 """
 
 from dataclasses import dataclass, field

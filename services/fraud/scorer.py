@@ -2,8 +2,8 @@
 up to date.
 
 This module uses no clock or database, so a replay to the same position gives the same scores.
-`services.fraud.service` supplies the payments and handles the results, and `services.fraud.prescored_payments` tracks
-payments that are not yet ordered.
+`services.fraud.service` supplies the payments and handles the results, and
+`services.fraud.prescored_payments` tracks payments that are not yet ordered.
 """
 
 from collections import defaultdict, deque

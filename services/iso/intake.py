@@ -118,8 +118,8 @@ class Intake:
     async def take(self, pieces: Iterable[bytes], is_request: bool = False) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
-        If the file is invalid, nothing is stored and `IntakeResult.bad` gives the reason. Set `is_request`
-        if the caller waits for the responses and needs the messages' row numbers.
+        If the file is invalid, nothing is stored and `IntakeResult.bad` gives the reason. Set
+        `is_request` if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._turn:
             if self._unfinished is not None:

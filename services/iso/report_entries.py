@@ -1,8 +1,8 @@
 """Converts lines of an account's history to report entries, with details from stored messages.
 
-The messages come from an implementation of `ReportDataSource`. A payment without a message is described with
-ledger data only: the accounts, the banks, the payer's reference, and the UETR if the id was derived
-from one.
+The messages come from an implementation of `ReportDataSource`. A payment without a message is
+described with ledger data only: the accounts, the banks, the payer's reference, and the UETR if the
+id was derived from one.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -64,7 +64,9 @@ class ReportDataSource(Protocol):
 
 
 class NoReportData:
-    """A `ReportDataSource` with no messages or account numbers, for reports based on the ledger alone."""
+    """A `ReportDataSource` with no messages or account numbers, for reports based on the ledger
+    alone.
+    """
 
     def messages(
         self, connection: Connection, payments: Collection[ReportedPayment]

@@ -4,8 +4,8 @@ The message key is the account, which preserves the order of each account's even
 (height, index, leg), so it is the same whenever the event is published. Headers are built directly,
 which is eight times faster than the `cloudevents` package; the tests decode them with that package.
 
-The format is stable for a given `TYPE`. `services.relay.event_reader` decides which fields consumers may
-see.
+The format is stable for a given `TYPE`. `services.relay.event_reader` decides which fields
+consumers may see.
 """
 
 from datetime import UTC, datetime

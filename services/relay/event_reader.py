@@ -2,8 +2,8 @@
 audience may not see.
 
 Each read scans a bounded number of payments across all banks, so it costs no more for a bank with
-few payments. `services.books.visibility` defines the visibility rules. Each entry is filtered for its own
-account's side of the payment, because a consumer can read the whole topic.
+few payments. `services.books.visibility` defines the visibility rules. Each entry is filtered for
+its own account's side of the payment, because a consumer can read the whole topic.
 """
 
 from collections.abc import Sequence

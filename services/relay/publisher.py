@@ -46,8 +46,8 @@ class Source(Protocol):
 
 
 class Topic(Protocol):
-    """Interface for publishing events. Methods raise `KafkaUnavailable` on a temporary failure, after which the
-    topic is reopened.
+    """Interface for publishing events. Methods raise `KafkaUnavailable` on a temporary failure,
+    after which the topic is reopened.
     """
 
     async def open(self) -> TopicState: ...

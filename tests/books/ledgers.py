@@ -5,7 +5,7 @@ Transactions are signed, executed by the core's ledger, and certified with the v
     town = Town()
     alice, bob = town.open(ALDER), town.open(BIRCH)
     town.seal(town.issues(alice, 100_00))
-    town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))      # the second one is rejected
+    town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))  # second: rejected
 
 Two ready-made networks exist: `everyday()`, in which each outcome that banks encounter occurs once,
 and `random_town(seed, …)`. `filled_books(database, town)` loads a network into a database.

@@ -56,7 +56,9 @@ class Server:
     stage: Stage | BooksStage | None = None
 
     def routes(self) -> set[str]:
-        """Return what the application really serves. HEAD is left out where it is the GET handler."""
+        """Return what the application really serves. HEAD is left out where it is the GET
+        handler.
+        """
         handlers = {
             (each.method, each.resource.canonical): each.handler
             for each in self.app.router.routes()

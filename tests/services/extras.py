@@ -55,7 +55,9 @@ def checked(*command: object, **options: object) -> str:
 
 
 def build_wheel(folder: Path) -> Path:
-    """Build from a copy, so that no file of an earlier build in the checkout gets into the wheel."""
+    """Build from a copy, so that no file of an earlier build in the checkout gets into the
+    wheel.
+    """
     source, ignored = folder / "source", shutil.ignore_patterns("__pycache__", "*.so")
     for name in _SOURCES:
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)

@@ -93,7 +93,9 @@ def slow_network(start: Start) -> Times:
 
 
 def crash_after_replacement(start: Start) -> Times:
-    """A spare replaces a lost validator. Then another one crashes, so the quorum needs the spare."""
+    """A spare replaces a lost validator. Then another one crashes, so the quorum needs the
+    spare.
+    """
     change = MemberChange(300, "spare", "anybody", True, False, (), "follows", (SPARE,), bank=1)
     cluster = start(changes=(change,))
     cluster.run(2_000)

@@ -1,8 +1,8 @@
 """`Wallet` methods that sign a transaction and submit it until its outcome is known.
 
 This module sequences the idempotency check, signing, the `keep` callback and submission, and
-selects the outcome that a repeated call returns. `RetryingSubmission` handles failover between nodes, and
-`IdempotencyCheck` looks up earlier payments.
+selects the outcome that a repeated call returns. `RetryingSubmission` handles failover between
+nodes, and `IdempotencyCheck` looks up earlier payments.
 """
 
 import time

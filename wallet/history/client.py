@@ -133,7 +133,9 @@ class BooksClient:
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
     ) -> "ReceiptOutcome | None":
-        """Return the proven outcome for an id, or None if it is unused. See `BooksQueries.outcome`."""
+        """Return the proven outcome for an id, or None if it is unused. See
+        `BooksQueries.outcome`.
+        """
         return await self._asking.outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:

@@ -56,7 +56,9 @@ s.
 
 
 class Holdings(dict[str, T]):
-    """Amounts by asset code. Indexing returns zero for a known asset that the account never held."""
+    """Amounts by asset code. Indexing returns zero for a known asset that the account never
+    held.
+    """
 
     def __init__(self, held: Mapping[str, T], zeros: Mapping[str, T] | None = None) -> None:
         super().__init__(held)

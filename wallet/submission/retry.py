@@ -3,8 +3,8 @@ is known.
 
 A node that is unresponsive, overloaded or untrustworthy is skipped. A refusal counts once f+1
 validators have returned one, because at least one of them is honest. After its deadline, a
-transaction is reported as expired only with evidence. `Checker` verifies the evidence, and `BulkSubmission`
-submits many transactions at a time.
+transaction is reported as expired only with evidence. `Checker` verifies the evidence, and
+`BulkSubmission` submits many transactions at a time.
 """
 
 import asyncio

@@ -50,7 +50,8 @@ def workbook_of(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cell]]
     column widths in characters.
 
     Strings are written as text, so they are never interpreted as formulas, links or numbers. An
-    amount with more digits than a spreadsheet stores is also written as text, so that it stays exact.
+    amount with more digits than a spreadsheet stores is also written as text, so that it stays
+    exact.
     """
     from xlsxwriter import Workbook  # slow to import, and most commands write no workbook
 

@@ -5,7 +5,8 @@ false data moves to the end, with exponential backoff. A node that is much slowe
 is ranked lower and probed occasionally. A failed request reports whether its bytes may have reached
 the node, because the payment may then still settle.
 
-`RetryingSubmission` decides when a payment moves to another node, and `Checker` verifies the responses.
+`RetryingSubmission` decides when a payment moves to another node, and `Checker` verifies the
+responses.
 """
 
 import asyncio

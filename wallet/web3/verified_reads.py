@@ -2,9 +2,9 @@
 blocks.
 
 Each result is rebuilt from the payment's verified receipt, with the same functions that the books
-service uses. The service supplies only the positions and the addresses, which `AddressVerifier` verifies.
-Omissions can be detected only with a proven statement. A token that cannot read receipts, such as
-one bound to specific accounts, gets the results unverified.
+service uses. The service supplies only the positions and the addresses, which `AddressVerifier`
+verifies. Omissions can be detected only with a proven statement. A token that cannot read receipts,
+such as one bound to specific accounts, gets the results unverified.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """AML rules on the total sent over a period. The only such rule is the 24-hour limit (R04).
 
-The total includes the current payment. `tallystick.contracts.aml.rolling_window` maintains the totals, and
-`tallystick.contracts.aml.headroom` computes the remaining allowance.
+The total includes the current payment. `tallystick.contracts.aml.rolling_window` maintains the
+totals, and `tallystick.contracts.aml.headroom` computes the remaining allowance.
 """
 
 from typing import Final

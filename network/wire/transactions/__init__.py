@@ -196,8 +196,8 @@ class NewLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     block.
     """
     replaces: Bytes32
-    """The digest of the current limit (see `tallystick.network.proofs.governance_records`), or zeros if none
-    is set.
+    """The digest of the current limit (see `tallystick.network.proofs.governance_records`), or
+    zeros if none is set.
     """
 
 
@@ -354,8 +354,8 @@ class Appoint(Envelope, frozen=True, tag=12):
     If empty, one reviewer is always enough. Otherwise every payment in an unlisted asset needs two.
     """
     replaces: Bytes32
-    """The digest of the current appointment (see `tallystick.network.proofs.governance_records`), or zeros if
-    there is none.
+    """The digest of the current appointment (see `tallystick.network.proofs.governance_records`),
+    or zeros if there is none.
     """
     witnesses: Witnesses = ()
 

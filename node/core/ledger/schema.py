@@ -28,8 +28,8 @@ WHOLE_FROM = b"m/whole-from"
 outlines. Absent if all stored blocks are complete.
 """
 JOINING = b"m/joining"
-"""The progress of a snapshot download (`node.maintenance.join.snapshot_import`). Never present in a ledger
-that is in use.
+"""The progress of a snapshot download (`node.maintenance.join.snapshot_import`). Never present in a
+ledger that is in use.
 """
 
 CHECKPOINT_SAID = b"m/checkpoint-said"
@@ -68,7 +68,9 @@ epoch, and its validator set.
 PENDING = b"p"
 """+ block hash (32) → a non-final block, persisted before voting for it."""
 EVIDENCE = b"e"
-"""+ epoch (8), signer (2), kind (1), view (8), height (8) → `network.proofs.equivocation.Evidence`."""
+"""+ epoch (8), signer (2), kind (1), view (8), height (8) →
+`network.proofs.equivocation.Evidence`.
+"""
 CHECKPOINT = b"c"
 """+ height (8) → `network.proofs.checkpoints.StoredCheckpoint`."""
 BATCH = b"q"

@@ -3,8 +3,8 @@ settles at most once however often it is submitted.
 
 Nearly every id that is looked up is unused, so that result is cached while the transaction is
 pending. This module also tracks whether ids may have been reused after their reservation expired.
-`contracts.deadlines` defines how long an id is reserved, and `node.core.ledger.pruning_boundary` covers the
-deletion of its row.
+`contracts.deadlines` defines how long an id is reserved, and `node.core.ledger.pruning_boundary`
+covers the deletion of its row.
 """
 
 from collections.abc import Callable, Iterable

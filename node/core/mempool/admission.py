@@ -4,7 +4,8 @@ It checks canonical encoding, chain id, lane and field limits, computes the EIP-
 verifies the signatures against the included keys, which must be sorted and unique. Each node checks
 each transaction once. This takes about 45 µs and is off the critical path of a proposal.
 
-Checks against the ledger state (account, keys, id and deadline) are in `node.core.mempool.prechecks`.
+Checks against the ledger state (account, keys, id and deadline) are in
+`node.core.mempool.prechecks`.
 """
 
 from collections.abc import Sequence

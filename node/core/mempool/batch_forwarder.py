@@ -1,8 +1,8 @@
 """Groups verified client transactions into batches for forwarding to all validators.
 
 This module sets the batch size, records which validators have signed for each batch, and counts
-references to decide when a batch's row can be deleted. `node.core.mempool.availability_acks` decides when enough
-validators store a batch.
+references to decide when a batch's row can be deleted. `node.core.mempool.availability_acks`
+decides when enough validators store a batch.
 """
 
 from collections.abc import Mapping

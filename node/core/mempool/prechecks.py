@@ -2,9 +2,9 @@
 whether it would be rejected, and which bank it belongs to.
 
 Leaders select transactions round-robin across banks, and the other validators check that they do
-(`node.core.proposals.censorship_detection`), so all validators must attribute a payment to the same bank. They
-do, except briefly when one has seen a final block and another has not. The contracts check
-everything again at execution.
+(`node.core.proposals.censorship_detection`), so all validators must attribute a payment to the same
+bank. They do, except briefly when one has seen a final block and another has not. The contracts
+check everything again at execution.
 """
 
 from functools import partial
@@ -110,8 +110,8 @@ def explain_clock_skew(ledger: Ledger, reason: RejectReason, clock: TimeOfDay, n
 
 
 def bank_of(ledger: Ledger, body: CheckedBody) -> int:
-    """Return the payer's bank, or `UNKNOWN_BANK` if the account does not exist or its keys did not sign
-    the transaction.
+    """Return the payer's bank, or `UNKNOWN_BANK` if the account does not exist or its keys did not
+    sign the transaction.
     """
     account = ledger.account(body.transaction.account)
     mine = account is not None and meets_threshold(account, body.transaction.witnesses)

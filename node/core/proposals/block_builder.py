@@ -1,8 +1,8 @@
 """Builds the leader's proposal by selecting pending transactions round-robin across banks and
 executing them on the parent's state.
 
-`consensus.block_batching` decides when a block is due, and `node.core.proposals.validation` validates it on
-the other validators.
+`consensus.block_batching` decides when a block is due, and `node.core.proposals.validation`
+validates it on the other validators.
 """
 
 from dataclasses import dataclass

@@ -5,8 +5,8 @@ because only a round that started after its request is valid for it. An unanswer
 A reader is released once the certified ledger reaches its round's read index. A result is valid
 only within its epoch, so the round is repeated after a validator set change.
 
-The engines in `consensus` compute the read index, and `node.runtime.event_loop` enforces the reader's
-timeout.
+The engines in `consensus` compute the read index, and `node.runtime.event_loop` enforces the
+reader's timeout.
 """
 
 from tallystick.network.wire.ids import Height

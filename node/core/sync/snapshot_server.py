@@ -47,9 +47,9 @@ little more than the time to send them.
 """
 
 STATE_TABLES: Final = (schema.ACCOUNT, schema.RECORD, schema.CONSUMED)
-"""The tables that make up a state snapshot. `node.maintenance.join.snapshot_import` verifies every row against
-the certified state root. Expiry windows are sent in full, including closed ones, so that the new
-node can serve non-inclusion proofs.
+"""The tables that make up a state snapshot. `node.maintenance.join.snapshot_import` verifies every
+row against the certified state root. Expiry windows are sent in full, including closed ones, so
+that the new node can serve non-inclusion proofs.
 """
 
 ACTIVE_MS = 1_000

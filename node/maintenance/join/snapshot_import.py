@@ -126,8 +126,8 @@ class SnapshotBuilder:
         self._write({schema.at_height(schema.LINK, 0): self.genesis_link})
 
     def start_over(self) -> None:
-        """Discard all downloaded data. If this is interrupted, the next `SnapshotBuilder` on the same
-        target finishes it.
+        """Discard all downloaded data. If this is interrupted, the next `SnapshotBuilder` on the
+        same target finishes it.
         """
         self._at = _Progress(0, 0, None, _NOBODY, 0, 0)
         self._write({})

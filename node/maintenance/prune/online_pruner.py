@@ -30,8 +30,8 @@ PAUSE_FACTOR: Final = 4
 a core; full load requires a twentieth.
 """
 PRUNE_SPEED_RATIO_MIN: Final = 2
-"""Minimum ratio of pruning speed to block production speed. It overrides `PAUSE_FACTOR`, because on an
-overloaded machine a fifth of a core is not enough and the disk would fill.
+"""Minimum ratio of pruning speed to block production speed. It overrides `PAUSE_FACTOR`, because on
+an overloaded machine a fifth of a core is not enough and the disk would fill.
 """
 IDLE_PAUSE_DIVISOR: Final = 32
 """The maximum payment validity divided by this is the pause when nothing is left to prune (45

@@ -7,8 +7,8 @@ A block can be pruned when all of these conditions hold:
 - Its held payments were resolved long enough ago.
 
 The block is deleted together with its used-id rows, leaving the pruning boundary
-(`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all blocks
-that could contribute to it are pruned, and its root is kept.
+(`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all
+blocks that could contribute to it are pruned, and its root is kept.
 
 A block range is durable in the archive before any of it is deleted. Deletion proceeds in small
 atomic writes, so an interrupted run can simply be repeated. `online_pruner` does this on a running

@@ -112,8 +112,8 @@ async def repair(
     stored for other nodes are lost. A snapshot is requested from `sources` if old blocks are
     unavailable or `snapshot` is True.
 
-    Raises `VoteRecordLost` if the node's vote records are damaged, and `OperationalError` if the repair
-    cannot be completed now.
+    Raises `VoteRecordLost` if the node's vote records are damaged, and `OperationalError` if the
+    repair cannot be completed now.
     """
     with DataFolder(node.folder, node.keys) as folder:
         return await repair_in(

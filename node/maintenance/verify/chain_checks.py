@@ -61,7 +61,9 @@ class ChainVerifier:
     """Number of blocks that could be read."""
     transactions: int = 0
     whole_from: int = 1
-    """Height from which blocks must include their transactions (`node.core.sync.block_outlines`)."""
+    """Height from which blocks must include their transactions
+    (`node.core.sync.block_outlines`).
+    """
     taken: int = 0
     rejected: int = 0
     ended: int = 0

@@ -1,7 +1,7 @@
 """Read helpers for a possibly damaged ledger, which return a row's contents or raise `Damaged`.
 
-This module also finds the last block of a ledger with unreadable rows. `row_checks` validates each row,
-and `chain_checks` checks rows against each other.
+This module also finds the last block of a ledger with unreadable rows. `row_checks` validates each
+row, and `chain_checks` checks rows against each other.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
 """Verification depth 4: re-executes every certified block from genesis into a temporary ledger.
 
 Execution must reproduce the certified block hash at every height and, at the end, every stored row.
-A different result for an intact, certified block is a divergence and not disk damage. `chain_checks`
-verifies the certificates.
+A different result for an intact, certified block is a divergence and not disk damage.
+`chain_checks` verifies the certificates.
 """
 
 from collections.abc import Iterator, Sequence
@@ -51,7 +51,9 @@ class Replay:
     findings: Findings
 
     def run(self, height: int, progress: Progress) -> Ledger:
-        """Execute up to `height`, or to the first block that cannot be executed, and return the resulting ledger."""
+        """Execute up to `height`, or to the first block that cannot be executed, and return the
+        resulting ledger.
+        """
         ledger = Ledger(self.genesis, self.scratch)
         check = BodyChecker(self.genesis).check
         for at in range(1, height + 1):

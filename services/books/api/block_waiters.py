@@ -1,9 +1,9 @@
 """Wakes requests that are waiting for a new block: event streams, and queries with a minimum
 height.
 
-While any request is waiting, one task polls the indexed height every `HEIGHT_POLL_S` seconds, along with
-the accounts that new blocks affected. Only requests for those accounts are woken. `event_streams`
-then reads the events.
+While any request is waiting, one task polls the indexed height every `HEIGHT_POLL_S` seconds, along
+with the accounts that new blocks affected. Only requests for those accounts are woken.
+`event_streams` then reads the events.
 """
 
 import asyncio

@@ -24,8 +24,9 @@ def open_query_cache(
     """Create the query cache, or return None if caching is disabled.
 
     `url` is the shared Redis (empty for none), and `megabytes` is the in-process size. File names
-    in the URL are relative to `folder`. For `secret`, see `cache_cipher_for`. Raises `OperationalError` if
-    the URL, a file or the Redis client package is unusable. Redis itself may be down.
+    in the URL are relative to `folder`. For `secret`, see `cache_cipher_for`. Raises
+    `OperationalError` if the URL, a file or the Redis client package is unusable. Redis itself may
+    be down.
     """
     if not url and not megabytes:
         return None

@@ -67,7 +67,7 @@ class LedgerReads:
         """
         return self._look.as_of.height
 
-    # -- accounts ------------------------------------------------------------------------------------------------------
+    # Accounts
 
     def holder_at(self, address: bytes) -> Holder | None:
         found = self._holders.find(self._look, address)
@@ -77,7 +77,7 @@ class LedgerReads:
         rows = self._look.connection.execute(self._spent([address]))
         return [Holder(row.account, row.address) for row in rows]
 
-    # -- blocks and payments -------------------------------------------------------------------------------------------
+    # -- blocks and payments
 
     def block(self, which: int | bytes) -> Block | None:
         blocks = self._look.tables.blocks
@@ -191,7 +191,8 @@ class LedgerReads:
     def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
         """Resolve Ethereum addresses to internal account numbers.
 
-        The rules are the same as in `found_at`. Raises `RpcError` if an address is ambiguous.
+        The rules are the same as in `resolve_address`. Raises `RpcError` if an address is
+        ambiguous.
         """
         if addresses is None:
             return None
@@ -335,7 +336,7 @@ class LedgerReads:
             side
         ]
 
-    # -- money ---------------------------------------------------------------------------------------------------------
+    # Money
 
     def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
         known = self._holders.find(self._look, holder.account)

@@ -29,7 +29,9 @@ _DAY_QUARTERS: Final = 96
 
 
 def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
-    """Return what each bank sent and received of each asset between two times, sorted by asset and bank."""
+    """Return what each bank sent and received of each asset between two times, sorted by asset and
+    bank.
+    """
     table = look.tables.flows.c
     rows = look.connection.execute(
         select(look.tables.flows)

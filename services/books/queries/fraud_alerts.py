@@ -1,8 +1,8 @@
 """Queries for fraud alerts, their dispositions and the health of the fraud service.
 
-The visibility rules (`VISIBLE_DETAILS`) decide who may see an alert. An alert is never a field of a payment,
-so it cannot appear in a stream, webhook, export or cache. The fraud service computes the scores and
-fills these tables.
+The visibility rules (`VISIBLE_DETAILS`) decide who may see an alert. An alert is never a field of a
+payment, so it cannot appear in a stream, webhook, export or cache. The fraud service computes the
+scores and fills these tables.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

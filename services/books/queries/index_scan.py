@@ -1,9 +1,9 @@
 """Bounded index scan: merges several index ranges in ledger order, with a limit on rows examined.
 
 A filter that matches one row in a million would otherwise read a million rows. The scan proceeds in
-growing steps, stops after `SCANNED_ROWS_MAX` rows, and returns the position it reached. A range covers
-either an account's entries in one asset or all payments. Positions are single integers, so both
-SQLite and PostgreSQL can walk the primary key.
+growing steps, stops after `SCANNED_ROWS_MAX` rows, and returns the position it reached. A range
+covers either an account's entries in one asset or all payments. Positions are single integers, so
+both SQLite and PostgreSQL can walk the primary key.
 """
 
 from collections.abc import Sequence

@@ -82,7 +82,9 @@ def assets(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, As
 
 
 def account_number(look: ReadSnapshot, account: bytes) -> int:
-    """Return an account's internal number, or `UNKNOWN_ACCOUNT_NUMBER` if no transaction has mentioned it."""
+    """Return an account's internal number, or `UNKNOWN_ACCOUNT_NUMBER` if no transaction has
+    mentioned it.
+    """
     accounts = look.tables.accounts.c
     found = look.connection.execute(
         select(accounts.number).where(accounts.account == account)

@@ -1,4 +1,5 @@
-"""Point-in-time queries: a read snapshot (`ReadSnapshot`) that returns the results of an earlier moment.
+"""Point-in-time queries: a read snapshot (`ReadSnapshot`) that returns the results of an earlier
+moment.
 
     then = as_of(look, day.to_ms)
     near_limits(then, viewer)  # accounts near a limit at the end of that day

@@ -1,8 +1,8 @@
 """An account's turnover: the payments that settled in a period.
 
-A hold reduces the balance immediately, and a denial, cancellation or expiry restores it. `Totals` counts
-both movements, because it explains the balance. Turnover counts neither, and counts a released
-payment in the period of its release.
+A hold reduces the balance immediately, and a denial, cancellation or expiry restores it. `Totals`
+counts both movements, because it explains the balance. Turnover counts neither, and counts a
+released payment in the period of its release.
 """
 
 from dataclasses import dataclass

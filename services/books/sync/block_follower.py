@@ -192,7 +192,9 @@ class BlockFollower:
         await _until_one_ends(self._read(checker, waiting), self._write(waiting))
 
     def _log_rebuild_progress(self, height: int, goal: int) -> None:
-        """Log the progress of rebuilding an older release's tables, at most once per `PROGRESS_LOG_INTERVAL_MS`."""
+        """Log the progress of rebuilding an older release's tables, at most once per
+        `PROGRESS_LOG_INTERVAL_MS`.
+        """
         now_ms = self._now_ms()
         if now_ms - self._told_ms >= PROGRESS_LOG_INTERVAL_MS:
             self._told_ms = now_ms

@@ -83,8 +83,8 @@ class NodeSelector:
         """The height in the last response; None if the last request failed."""
 
     async def ask(self, first: int, wait_ms: int) -> BlockResponse:
-        """Request blocks from height `first` until a node responds. Raises `HistoryUnavailable` if no node
-        has them.
+        """Request blocks from height `first` until a node responds. Raises `HistoryUnavailable` if
+        no node has them.
         """
         while True:
             chosen = await self._choose(first)

@@ -1,8 +1,8 @@
 """Payee directory page: search, add, import and remove payees, and see who changed each entry and
 when.
 
-Users who may pay for the bank can change the directory (`read_submit_form`); the bank's other users can
-only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
+Users who may pay for the bank can change the directory (`read_submit_form`); the bank's other users
+can only read it. Names are sent in request bodies, never in URLs, to keep them out of logs.
 """
 
 from collections.abc import Mapping, Sequence

@@ -122,8 +122,8 @@ class Sessions:
         return urlsafe_b64encode(nonce + data).decode()
 
     def decrypt_cookie(self, use: str, text: str, kind: type[T]) -> T | None:
-        """Decrypt a cookie that `encrypt_cookie` created for the purpose `use`. Return None if it is
-        invalid.
+        """Decrypt a cookie that `encrypt_cookie` created for the purpose `use`. Return None if it
+        is invalid.
         """
         try:
             data = urlsafe_b64decode(text.encode())

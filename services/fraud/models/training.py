@@ -2,7 +2,8 @@
 
 Examples are split by time and by account. The trees are trained on one half of the accounts. Later
 payments of the other half calibrate the score scale and provide the reference feature
-distributions. Examples come from `services.fraud.training_examples`, and evaluation is in `services.fraud.evaluation`.
+distributions. Examples come from `services.fraud.training_examples`, and evaluation is in
+`services.fraud.evaluation`.
 """
 
 from collections.abc import Sequence

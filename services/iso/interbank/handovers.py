@@ -33,7 +33,9 @@ R = TypeVar("R")
 
 
 class Handovers:
-    """Wraps `InterbankSender` so that a slow gateway cannot block the caller. Call `close` when done."""
+    """Wraps `InterbankSender` so that a slow gateway cannot block the caller. Call `close` when
+    done.
+    """
 
     def __init__(self, passing: InterbankSender, wait_s: float = WAIT_S) -> None:
         self._passing = passing

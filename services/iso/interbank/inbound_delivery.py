@@ -116,7 +116,8 @@ class InboundDelivery:
             await asyncio.sleep(pause_s)
 
     async def look(self) -> int:
-        """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their count.
+        """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their
+        count.
 
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """

@@ -36,7 +36,9 @@ class GatewayClient:
         self._contexts: dict[bytes, ssl.SSLContext] = {}
 
     async def hand(self, card: Card, envelope: bytes) -> bytes:
-        """Post an envelope and return the response body, raising `GatewayUnavailable` on any failure."""
+        """Post an envelope and return the response body, raising `GatewayUnavailable` on any
+        failure.
+        """
         try:
             async with self._opened().post(
                 card.url + PATH,

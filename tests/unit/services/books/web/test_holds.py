@@ -1,4 +1,6 @@
-"""Held payments on the pages and in the API: complete lists, later payments, turnover, reviewers."""
+"""Held payments on the pages and in the API: complete lists, later payments, turnover,
+reviewers.
+"""
 
 import re
 from dataclasses import dataclass, field

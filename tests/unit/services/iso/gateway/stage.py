@@ -41,7 +41,9 @@ class Killed(BaseException):
 
 
 class Payments:
-    """A fake for `Paying` that records payments and takes their outcomes from `verdict`."""
+    """A fake for `PaymentProcessor` that records payments and takes their outcomes from
+    `verdict`.
+    """
 
     def __init__(self) -> None:
         self.paid: list[bytes] = []
@@ -87,7 +89,7 @@ class Hub:
         await self.answers.begin()
 
     async def answer(self, asked: Sequence[Paid]) -> InquiryResults:
-        """Record the messages and leave them unanswered, in place of `Asking`."""
+        """Record the messages and leave them unanswered, in place of `InquiryHandler`."""
         self.asked += [message for _, message in asked]
         return InquiryResults(silent=[row.number for row, _ in asked])
 

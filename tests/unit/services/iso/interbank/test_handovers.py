@@ -16,7 +16,7 @@ SLOW, QUICK = 2, 3
 
 
 class Banks:
-    """A fake for `Passing`. The bank `SLOW` responds only after `responds` is set."""
+    """A fake for `InterbankSender`. The bank `SLOW` responds only after `responds` is set."""
 
     def __init__(self) -> None:
         self.responds = asyncio.Event()
