@@ -102,8 +102,9 @@ def erased_ids(certificates: Sequence[Path]) -> list["PersonId"]:
             raise OperationalError(f"{path}: {error}") from None
         if not erased.key_ids:
             raise OperationalError(
-                f"erasure certificate {path} was written by an earlier release and lists no "
-                "keys as destroyed; repeat that erasure with `tallystick people erase`"
+                f"erasure certificate {path} was written by an earlier release and does not "
+                "say which encryption keys were destroyed; repeat that erasure with "
+                "`tallystick people erase`"
             )
         ids += [PersonId(bytes.fromhex(each)) for each in erased.key_ids]
     return ids

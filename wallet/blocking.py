@@ -309,7 +309,7 @@ class BlockingWallet:
             asyncio.get_running_loop()
             raise WalletError(
                 "a BlockingWallet cannot be used inside a running event loop",
-                hint="Use `Wallet` there: it has the same calls, with `await`.",
+                hint="In async code, use `Wallet` instead: it has the same calls, with `await`.",
             )
 
 

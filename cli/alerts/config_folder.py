@@ -134,8 +134,8 @@ def _targets_with_books_certificate(
     for number, address in enumerate(addresses, start=1):
         if books is None:
             raise OperationalError(
-                f"a {kind} server uses the books service's certificate, but no books service "
-                "is being monitored"
+                f"cannot monitor the {kind} server: it is authenticated with the books "
+                "service's TLS certificate, but no books service is being monitored"
             )
         name = f"{kind}-{number}" if number > 1 else kind
         yield Target(kind, name, address, books.certificate, books.server_name)

@@ -70,8 +70,9 @@ def _approved(old: NodeConfig, spare: int) -> None:
         if each.id == spare and bank is not None and each.participant != bank:
             ours = [entry.id for entry in genesis.spares if entry.participant == bank]
             raise OperationalError(
-                f"cannot prepare the replacement validator: spare id {spare} is approved for "
-                f"another bank; this bank's spare ids are {ours}"
+                f"cannot prepare the replacement validator: spare id {spare} (a validator id "
+                "reserved for replacements) is approved for another bank; this bank's spare "
+                f"ids are {ours}"
             )
 
 

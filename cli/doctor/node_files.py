@@ -86,7 +86,7 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         uid, gid = _owner(settings)
         owners = _owners(settings, uid)
         if os.geteuid() not in (0, uid):
-            raise PermissionError(f"they belong to {_name(uid)}")
+            raise PermissionError(f"the node's files belong to another user, {_name(uid)}")
     except OSError as error:
         yield unchecked_finding("node's files", error.strerror or str(error), "run this as root or as the node's user")  # fmt: skip
         yield _certificate(settings.tls_certificate)

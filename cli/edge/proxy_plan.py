@@ -58,7 +58,8 @@ def haproxy_plan(
             services.append(haproxy.web3(first.after(2), _web3_backends(web3, behind)))
     elif web3:
         raise OperationalError(
-            f"--web3 requires a books service in {file}, because a web3 server uses its certificate"
+            f"--web3 requires a books service in {file}, because a web3 server uses the books "
+            "service's TLS certificate"
         )
     for path in (socket,) if socket is not None else ():
         if not str(path).isprintable():
@@ -89,7 +90,9 @@ def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
     file = _file(network)
     books = NetworkFile.load(file).books
     if not books:
-        raise OperationalError(f"{file} lists no books service, so there are no pages to serve")
+        raise OperationalError(
+            f"{file} lists no books service, so the proxy has no web pages to serve"
+        )
     for path in (site.certificate, site.key):
         if not path.is_file():
             raise OperationalError(f"{path}: no such file")

@@ -70,7 +70,8 @@ def _backed_up(
     if token is not None:
         if settings.role == "observer":
             raise OperationalError(
-                "a running observer cannot be backed up: stop it and omit --token"
+                "an observer node cannot be backed up while it is running: stop the observer, "
+                "then run this command without --token"
             )
         try:
             text = token.read_text().strip()

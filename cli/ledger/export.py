@@ -51,14 +51,14 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
     head = document.checkpoint.statement.head(genesis)
     if note.head != head:
         raise OperationalError(
-            "the node's signed note does not match its checkpoint document, although both should "
-            "describe the same checkpoint; try another node"
+            "the node returned inconsistent copies of one checkpoint: the signed text form "
+            "does not match the JSON form; try another node"
         )
     links, before = _links_in(folder, genesis)
     if before > head.size:
         raise OperationalError(
-            f"the directory already has {before} block hashes, but the node's latest "
-            f"checkpoint covers only {head.size}; try another node"
+            f"the export directory already has {before} block hashes, but the node's latest "
+            f"checkpoint covers only {head.size}; try another node that is up to date"
         )
     while len(links) < head.size:
         links += _links_from(client, len(links), head.size)
@@ -157,7 +157,7 @@ def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
         ) from None
     root = Log(map(leaf_hash, links)).root()
     if len(links) != size or (size == head.size and root != head.root):
-        raise OperationalError(f"{folder} is damaged (its tiles do not match its checkpoint, so its block hashes " "cannot be trusted); export to a new directory")  # fmt: skip
+        raise OperationalError(f"the export in {folder} is damaged: its block hashes do not match its signed " "checkpoint; export to a new directory")  # fmt: skip
     return links, size
 
 

@@ -28,8 +28,8 @@ def add_peer(settings: NodeConfig, card: Card) -> bool:
             return False
         raise OperationalError(
             f"{settings.source} already has peer {card.id} ({peer.name}) with a different "
-            f"{'address' if same else 'key'}; if the new one is correct, edit that table "
-            "manually"
+            f"{'address' if same else 'key'}; if the new one is correct, edit the peer's "
+            "[[peers]] entry manually"
         )
     path = Path(settings.source)
     before = text_of(path.read_bytes())

@@ -165,9 +165,9 @@ def _check_folders(service: Service, account: Account) -> None:
             if path not in own and facts.st_uid != account.uid and not facts.st_mode & 0o004:
                 theirs = next(each for each in own if each.parent == folder)
                 raise OperationalError(
-                    f"user {account.name} cannot be given {folder}, because it also contains "
-                    f"the private file {path.name} of another user; move {theirs.name} to a "
-                    "separate directory and update the configuration"
+                    f"cannot make user {account.name} the owner of {folder}, because that "
+                    f"directory also contains the private file {path.name} of another user; "
+                    f"move {theirs.name} to a separate directory and update the configuration"
                 )
 
 

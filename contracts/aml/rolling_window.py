@@ -81,12 +81,14 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
         ):
             raise Refused(
                 RejectReason.NON_CANONICAL,
-                "the AML window's hours are not in ascending order or span more than 25 hours",
+                "invalid anti-money-laundering record: its hourly payment totals are not in "
+                "ascending order of time or span more than 25 hours",
             )
         if self.earlier_minor != _saturated_sum(self.earlier):
             raise Refused(
                 RejectReason.NON_CANONICAL,
-                "the AML window's total does not match the sum of its buckets",
+                "invalid anti-money-laundering record: its rolling total does not match the "
+                "sum of its hourly totals",
             )
 
 

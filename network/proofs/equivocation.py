@@ -151,7 +151,9 @@ def _check_form(evidence: Evidence, said: Said) -> None:
     )
     if faulty:
         raise Refused(
-            RejectReason.BAD_PROOF, "the evidence sets a field that its message type does not use"
+            RejectReason.BAD_PROOF,
+            "invalid equivocation evidence: a signed statement sets a field that does not "
+            "apply to its type of consensus message",
         )
 
 

@@ -84,7 +84,7 @@ def evidence_from_document(document: object) -> EvidenceFile:
     fields["kind"] = numbers[name]
     epochs = fields.pop("epochs", [])
     if "epochs" in document and epochs == []:
-        raise Refused(RejectReason.NON_CANONICAL, "epochs: must be omitted when empty")
+        raise Refused(RejectReason.NON_CANONICAL, "the field `epochs` must be omitted when empty")
     return from_document(EvidenceFile, EVIDENCE_FILE, {"evidence": fields, "epochs": epochs})
 
 

@@ -210,13 +210,14 @@ def account_of(account: object) -> AccountId:
     if not isinstance(account, bytes):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"an account must be 20 bytes or 40 hex digits, not {kind_of(account)}",
+            "an account id must be given as 20 bytes or as a string of 40 hex digits, but got "
+            f"{kind_of(account)}",
         )
     if len(account) == 33:
         raise Refused(
             RejectReason.BAD_FIELD,
-            "these 33 bytes look like a public key; pass the 20-byte account id instead (see "
-            "`Settled.opened`)",
+            "expected a 20-byte account id, but got 33 bytes, which look like a public key; "
+            "pass the id that was returned when the account was opened (`Settled.opened`)",
         )
     if len(account) != 20:
         raise Refused(RejectReason.BAD_FIELD, f"an account must be 20 bytes, not {len(account)}")
@@ -244,7 +245,8 @@ def id_of(id_: object) -> PaymentId:
     if len(id_) != 32:
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"an id must be 32 bytes, not {len(id_)}; pass your own reference as a string",
+            f"a payment id given as bytes must be exactly 32 bytes, but got {len(id_)}; to use "
+            "an id such as an invoice number, pass your own reference as a string",
         )
     return PaymentId(id_)
 

@@ -111,8 +111,8 @@ class Layer:
         below = self.parent
         if below is None or below.parent is not None or below.nodes is None or self.nodes is None:
             raise ValueError(
-                "cannot commit this layer of state changes: it does not sit directly on top of "
-                "the committed state map"
+                "cannot commit these state changes: their layer does not sit directly on top "
+                "of the committed state; layers must be committed in order, once each"
             )
         committed, changed = below.nodes, self.nodes
         committed.update(changed)
@@ -152,8 +152,8 @@ class Layer:
         while at is not None:
             if at.nodes is None:
                 raise ValueError(
-                    "cannot read this layer of state changes: it is based on a version of the "
-                    "state map that was never committed"
+                    "cannot read these state changes: they are based on an earlier version of "
+                    "the state that was never committed"
                 )
             chain.append(at.nodes)
             at = at.parent
@@ -351,7 +351,7 @@ def _check_lengths(writes: Mapping[bytes, bytes | None]) -> None:
     lengths = set(map(len, writes))
     lengths.update([len(leaf) for leaf in writes.values() if leaf is not None])
     if not lengths <= {32}:
-        raise ValueError("a hash is not 32 bytes")
+        raise ValueError("every key hash and value hash written to the state map must be 32 bytes")
 
 
 def _usual_depth(size: int) -> int:

@@ -204,7 +204,7 @@ class ScoredSubmitter:
                 answer += more
         if response.status != HTTPStatus.OK:
             words = answer[:_WORDS_MAX].decode(errors="replace")
-            raise OperationalError(f"the service responded with {response.status}: {words}")
+            raise OperationalError(f"the fraud service responded with {response.status}: {words}")
         return msgspec.msgpack.decode(answer, type=list[bytes])
 
 

@@ -111,9 +111,9 @@ async def receipt(request: web.Request) -> web.Response:
     if digest is not None and place.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
-            "The id was used by a transaction with another digest. If your transaction was "
-            "rejected as a duplicate, pass its body_id (the hash of its signed bytes) to get "
-            "its receipt.",
+            "This payment id was used by a different transaction (its digest differs from the "
+            "one you gave). If your transaction was rejected as a duplicate, pass its body_id "
+            "(the hash of its signed bytes) to get its receipt.",
             taken_by=place.digest,
         )
     if (found.outcome.account, found.outcome.id) != (account, id_) or (
@@ -408,9 +408,9 @@ def _may_see_receipt(
     if isinstance(transaction, Attest) and not (is_sender or _may_see_attestations(principal)):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "This transaction is an attestation, which may concern another bank's payment. "
-            "Reading it requires read:all, or a token that is bound to the attesting "
-            "service's account.",
+            "This token may not read this transaction, because it is a service's attestation "
+            "that may concern another bank's payment. Use a token with the scope read:all, or "
+            "a token that is bound to the attesting service's account.",
         )
 
 

@@ -29,7 +29,9 @@ async def root_keys(request: web.Request) -> web.Response:
     record = parts.node.reader.account(account_id(parts.network.chain, bank, 0))
     if record is None or lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
         raise Refused(
-            RejectReason.NOT_READY, "This node is not caught up and may have missed a key change."
+            RejectReason.NOT_READY,
+            "This node is not caught up with the network, so its copy of the bank's keys may "
+            "be out of date. Try another node.",
         )
     model = schemas.RootKeysResponse(
         bank=bank, keys=[key.hex() for key in record.keys], threshold=record.threshold

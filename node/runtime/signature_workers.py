@@ -141,7 +141,7 @@ class PoolVerifiers:
         try:
             results = await asyncio.gather(*slices)
         except BrokenProcessPool as error:
-            raise OperationalError("a verifier process died") from error
+            raise OperationalError("a signature verifier process died unexpectedly") from error
         for _, cost in results:
             _add(self.counters, cost)
         return tuple(verdict for verdicts, _ in results for verdict in verdicts)
@@ -228,4 +228,6 @@ def _add(counters: CheckCounters, cost: _Cost) -> None:
 
 def _bounded(workers: int) -> None:
     if not 1 <= workers <= WORKERS_MAX:
-        raise ValueError(f"verifier workers must be 1 to {WORKERS_MAX}, not {workers}")
+        raise ValueError(
+            f"the number of signature verifier workers must be 1 to {WORKERS_MAX}, not {workers}"
+        )

@@ -87,9 +87,10 @@ class ReadinessSigner:
                 minutes = 1 + (earlier.until_ms - self._ledger.time_ms) // 60_000
                 raise Refused(
                     RejectReason.NOT_READY,
-                    "another release on this node has already declared this validator ready "
-                    f"for a different definition of protocol level {word.level}. Try again in "
-                    f"{minutes} minutes, when that declaration has expired",
+                    "this validator already declared itself ready for protocol level "
+                    f"{word.level} while running another release, which defines that level "
+                    f"differently. Try again in {minutes} minutes, when that declaration has "
+                    "expired",
                 )
             write_output(self._path, msgspec.json.encode(word))
         except OSError as error:

@@ -40,7 +40,7 @@ class FileVoteSigner:
         has been disabled.
         """
         if self._key is None:
-            raise InvariantError("a halted node was asked to sign")
+            raise InvariantError("refusing to sign: a halted node must not use its vote key")
         return self._key.sign(message)
 
     def seal(self) -> None:

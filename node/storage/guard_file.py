@@ -46,9 +46,9 @@ class GuardFile:
             self._file = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         except FileNotFoundError:
             raise OperationalError(
-                f"double-sign guard file {path} is missing. Without it, the vote key could "
-                "sign conflicting messages. Restore the file, or replace this validator using "
-                "its spare id."
+                f"double-sign guard file {path} is missing. Without it, this validator could "
+                "sign conflicting votes. Restore the file, or replace this validator with a "
+                "new one under the bank's spare id (`tallystick node prepare-spare`)."
             ) from None
         except OSError as error:
             raise OperationalError(

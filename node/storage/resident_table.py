@@ -92,7 +92,10 @@ class ResidentTable:
         for name, entries in read(JOURNAL):
             number = self._number = self._number + 1
             if int.from_bytes(name[1:], "big") != number:
-                raise OperationalError(f"row {number} of the accounts' journal is missing")
+                raise OperationalError(
+                    f"the database is damaged: row {number} of the journal of account changes is "
+                    "missing"
+                )
             if number - 1 in turns:
                 wanted = bytes([held < number for held in self._included])
             self._read(f"row {number} of the accounts' journal", entries, wanted)

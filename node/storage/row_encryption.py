@@ -178,7 +178,9 @@ class RowDecryptor:
             plain = decrypt(row[4:HEAD_BYTES], row[HEAD_BYTES:], hidden)
         except InvalidTag:
             raise damaged(
-                hidden, "the encrypted row was modified or belongs to a different row key"
+                hidden,
+                "cannot decrypt a database row: it was modified or belongs to a different row "
+                "key than the one it is stored under",
             ) from None
         end = 1 + plain[0]
         return plain[1:end], plain[end:]

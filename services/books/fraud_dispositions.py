@@ -38,8 +38,8 @@ async def record_disposition(
     if house is None or not may_record_disposition(viewer, compliance=compliance):
         raise Refused(
             RejectReason.FORBIDDEN,
-            "Recording a verdict requires the scope compliance, together with read:own or "
-            "read:all.",
+            "Recording a verdict on a fraud alert requires the scope compliance, together "
+            "with read:own or read:all.",
         )
     notice = await books.ask(require_fraud_alert, viewer, place)
     author = viewer.name.partition(":")[2] or viewer.name

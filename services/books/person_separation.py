@@ -56,17 +56,17 @@ async def separate(
     staying = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(leaving)
     if not staying:
         raise OperationalError(
-            "the person has no other identifier (such as an IBAN or account) than those given; "
-            "there is nothing to separate"
+            "cannot split this person's record in two: you listed all of their identifiers "
+            "(IBANs and accounts), and at least one must stay with the original record"
         )
     parts = [Part(staying), Part(set(leaving))]
     for entry in (each for each in entries if each.ended_ms is None):
         sides = [part for part in parts if marks_in(entry, part.marks)]
         if len(sides) > 1:
             raise OperationalError(
-                f"the payee directory entry for {entry.payee.name} still links these "
-                "identifiers to the same person; replace or remove it first (`tallystick "
-                "payees`)"
+                "cannot split this person's record in two: the payee directory entry for "
+                f"{entry.payee.name} still links identifiers from both parts; replace or "
+                "remove that entry first (`tallystick payees`)"
             )
         for part in sides:
             part.names.add(name_mark(entry.payee.name))

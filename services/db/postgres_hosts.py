@@ -147,7 +147,9 @@ async def _connect(
         standby, follows = await connection.fetchrow(_ASK, timeout=options.connect_s)
         kind = _PRIMARY if not standby else _FOLLOWS if follows else _ALONE
         if kind not in kinds:
-            raise ConnectionError(f"this server is {kind}")
+            raise ConnectionError(
+                f"this PostgreSQL server is {kind}, which target_session_attrs does not allow"
+            )
     except BaseException:
         connection.terminate()
         raise

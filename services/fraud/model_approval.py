@@ -119,13 +119,15 @@ class DecisionLogReader:
         lines, known = _lines(self._models / FILE), len(self._read)
         if list(lines[:known]) != list(self._read):
             raise OperationalError(
-                f"{self._models / FILE}: a recorded decision was modified or removed"
+                f"{self._models / FILE}: a recorded decision to approve or roll back a fraud "
+                "model was modified or removed"
             )
         hashes, now = [sha256(line).hexdigest() for line in lines[known:]], self._now
         if self._trusted and not known and self._trusted not in hashes:
             raise OperationalError(
-                "trusted_until in fraud.toml does not match any decision in "
-                f"{self._models / FILE}: it is mistyped, or decisions were removed"
+                "trusted_until in fraud.toml does not match any decision in the model "
+                f"approval log {self._models / FILE}: the value is mistyped, or decisions were "
+                "removed from the log"
             )
         first_checked = hashes.index(self._trusted) + 1 if self._trusted in hashes else 0
         for at, line in enumerate(lines[known:]):
@@ -162,7 +164,7 @@ def check_signer(people: Mapping[str, bytes], name: str, signer: Key) -> None:
     if people.get(name) != signer.key:
         known = ", ".join(sorted(people)) or "nobody"
         raise OperationalError(
-            f"this is not the key of {name!r}; names listed in fraud.toml: {known}"
+            f"the signing key is not the key of {name!r}; names listed in fraud.toml: {known}"
         )
 
 

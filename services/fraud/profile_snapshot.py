@@ -45,7 +45,10 @@ def load_state(path: Path, network: bytes, until: int) -> PaymentScorer:
             raise OperationalError("the state file is corrupt or belongs to another network")
         found = PaymentScorer.restored(dumped)
         if found.memory.position > until:
-            raise OperationalError("the state file is ahead of the books database")
+            raise OperationalError(
+                "the fraud service's state file is ahead of the books database: it covers ledger "
+                "positions that the database does not have"
+            )
     except FileNotFoundError:
         return PaymentScorer()
     except (OSError, OperationalError) as error:

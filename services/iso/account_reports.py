@@ -276,7 +276,8 @@ def _check_day(look: ReadSnapshot, name: str, day: date, begin_ms: int, end_ms: 
     if now_ms < begin_ms:
         raise Refused(
             RejectReason.NOT_READY,
-            f"No report is available: {day} has not started yet in the books service.",
+            f"No report is available for {day}: that day has not started yet, according to the "
+            "latest block that the books service has indexed.",
         )
 
 

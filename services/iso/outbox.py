@@ -108,6 +108,7 @@ def _place_in(file: Path) -> Place:
         return parse_place(file.read_text("ascii").strip())
     except (Refused, ValueError):
         raise OperationalError(
-            f"{file} does not contain a position such as 48210-17; write the position of the "
-            "last notification to it"
+            f"{file} does not contain a position such as 48210-17 (block height and index); "
+            "edit the file so that it contains the ledger position of the last payment for "
+            "which a notification was written"
         ) from None

@@ -285,7 +285,9 @@ class PaymentProcessor:
             try:
                 await wallet.learn_assets()
             except WalletError as error:
-                raise OperationalError(f"cannot read the assets: {error.sentence}") from None
+                raise OperationalError(
+                    f"cannot read the list of assets (currencies) from the ledger: {error.sentence}"
+                ) from None
             amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
         routes = await self._routing.routes(messages)
         return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))

@@ -56,11 +56,13 @@ def acquire(
         connection.execute(insert(GATEWAY), {"number": 1, **values})
         return
     if row.bank != identity.bank:
-        raise OperationalError(f"the store belongs to the gateway of bank {row.bank}: {_OWN_STORE}")
+        raise OperationalError(
+            f"this database belongs to the gateway of bank {row.bank}: {_OWN_STORE}"
+        )
     if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
         raise OperationalError(
-            "another gateway is using the store: stop it first, or if it has crashed,"
-            f" try again in {LEASE_MS // 1_000} seconds"
+            "another gateway is using the store (this gateway's database): stop the other "
+            f"gateway first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
         )
     if row.account != identity.account and store.waiting(connection)[0]:
         raise OperationalError(_open_messages_of(row.account))
@@ -89,7 +91,9 @@ def _check_earlier_payments(
     accounts = {decode(raw).account for raw in connection.scalars(recent)}
     others = sorted(accounts - {identity.account})
     if identity.account not in accounts and any(each in other_banks for each in others):
-        raise OperationalError(f"the store holds payments of another bank's gateway: {_OWN_STORE}")
+        raise OperationalError(
+            f"this database holds payments of another bank's gateway: {_OWN_STORE}"
+        )
     if others and store.waiting(connection)[0]:
         raise OperationalError(_open_messages_of(others[0]))
 

@@ -275,8 +275,10 @@ class PostgresKeys:
         while found := self._run(lambda connection: postgres_scrub.blockers(connection, horizon)):
             if time.monotonic() >= deadline_s:
                 raise OperationalError(
-                    f"{found[0]} prevents deleted keys from being removed from the files of "
-                    f"the key database ({self.where}); end it and try again"
+                    "PostgreSQL cannot purge the erased encryption keys from the files of the "
+                    f"key database ({self.where}), because they are still needed by "
+                    f"{found[0]}; end that session or prepared transaction, or drop that "
+                    "replication slot, and try again"
                 )
             time.sleep(_POLL_S)
 

@@ -96,7 +96,8 @@ class RelayIdentity:
             )
         if height is None and not found.is_empty:
             raise RelayMisconfigured(
-                f"topic {self.topic} has events, but {self.topic}.position has no position for "
+                f"cannot tell where to resume publishing: Kafka topic {self.topic} has events, "
+                f"but the relay's progress topic {self.topic}.position has no position for "
                 "them. Run the relay once with --from HEIGHT, using the block of the last "
                 "event. Consumers can discard duplicates by event id"
             )

@@ -89,8 +89,8 @@ class HoldsMixin(GovernanceMixin):
                 why = error.message
                 if isinstance(error, NotFound) and await self._used_again(reference):
                     raise OutcomeUnknown(
-                        "This payment has ended and its id has been reused by a newer "
-                        "payment, so nodes report only the newer payment",
+                        "The nodes can no longer report this payment's outcome: the payment "
+                        "has ended, and its id has been reused by a newer payment",
                         reference,
                         hint="The books service shows both payments: run `tallystick history`, or "
                         "search its web pages for the id.",

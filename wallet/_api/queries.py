@@ -51,7 +51,8 @@ class QueriesMixin:
         """
         if self.own_account is None:
             raise BadFile(
-                "no account was given, and the signer's key is not a participant's root key",
+                "cannot tell which account to use: no account was given, and the signer's key "
+                "is not a participant's root key (a bank's key in the genesis file)",
                 hint="Specify the key's account with --account (40 hex digits).",
             )
         return self.own_account

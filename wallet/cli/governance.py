@@ -82,11 +82,12 @@ async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
         if denied.reason is not RejectReason.FOREIGN_ACCOUNT:
             raise
         raise BadFile(
-            f"account {planned.transaction.account.hex()} holds the role that may make this change,"
-            " and your token cannot act for it: nothing was signed",
-            hint="Ask the holder of the role to make the change, or use --approvals FILE for them"
-            " to sign. `tallystick record show role/compliance` shows the holder; without one, the"
-            " governor decides.",
+            f"only account {planned.transaction.account.hex()} holds the role required for "
+            "this change, and your access token cannot act for that account: nothing was "
+            "signed",
+            hint="Ask the holder of the role to make the change, or use --approvals FILE to "
+            "collect their signature. `tallystick record show role/compliance` shows the "
+            "holder; if the role is unassigned, the network's governor account must sign.",
         ) from None
     if account.threshold > 1:
         raise BadFile(

@@ -225,7 +225,10 @@ def _amounts(given: list[str]) -> Mapping[str, str]:
             raise NotSent(RejectReason.BAD_FIELD, detail)
     amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
     if len(amounts) < len(pairs):
-        raise NotSent(RejectReason.BAD_FIELD, "--two-above was given twice for the same asset")
+        raise NotSent(
+            RejectReason.BAD_FIELD,
+            "--two-above (the dual approval threshold) was given twice for the same asset",
+        )
     return amounts
 
 

@@ -143,7 +143,8 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
         if len(found) > 1:
             several = ", ".join(each.own or each.party.account for each in found)
             raise BadFile(
-                f"{payee!r} matches several payees: {several}", hint="Specify one of them."
+                f"{payee!r} matches several payees: {several}",
+                hint="Specify one of the matching payees by the identifier shown.",
             )
         await payees.remove(found[0].id)
         return found[0]

@@ -252,9 +252,12 @@ def open_account(
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
     ordered = account_keys(keys, threshold)
     if not 0 <= tier <= 3:
-        raise Refused(RejectReason.BAD_FIELD, "tier must be between 0 and 3")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "the account's tier (its customer verification level) must be between 0 and 3",
+        )
     if len(seed) != 16:
-        raise Refused(RejectReason.BAD_FIELD, "seed must be 16 bytes")
+        raise Refused(RejectReason.BAD_FIELD, "the seed for a new account must be 16 bytes")
     draft = OpenAccount(
         *envelope,
         keys=ordered,

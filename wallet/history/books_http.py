@@ -175,8 +175,8 @@ class BooksQueries:
                     continue
                 if not entry.received or entry.request != commitment:
                     raise Untrusted(
-                        "the books service listed a payment that belongs to another request than "
-                        "the one queried"
+                        "when asked for the payments of one payment request, the books "
+                        "service listed a payment that belongs to another request"
                     )
                 entries.append(entry)
             if page.next is None or not lines:
@@ -377,7 +377,10 @@ class BooksQueries:
         found, last = list(page.cases), (0, 0)
         while page.next is not None:
             if not page.cases or place_from(page.next) <= last:
-                raise Untrusted("the books service returned a cursor that does not advance")
+                raise Untrusted(
+                    "the books service returned a pagination cursor that does not advance to the "
+                    "next page"
+                )
             last = place_from(page.next)
             page = await self._cases({"after": page.next}, reached)
             found += page.cases

@@ -58,9 +58,9 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         raise Denied(
             "The books service returned no receipt, because this access token may not read it.",
             RejectReason.FORBIDDEN,
-            hint="Tokens that are bound to accounts get receipts only from protocol level 2. "
-            "Ask the governor to run `tallystick network level raise --latest`, "
-            "or pass receipts=False.",
+            hint="A token that is restricted to specific accounts can read receipts only if the "
+            "network is at protocol level 2 or later. Ask the network's governor to upgrade "
+            "with `tallystick network level raise --latest`, or pass receipts=False.",
         )
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = present(outcome.receipt, "a proven history line has no receipt")

@@ -187,7 +187,7 @@ def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
     instead.
     """
     if isinstance(found, Interim) and not may_wait:
-        raise Held(found, "An earlier refund is not final")
+        raise Held(found, "An earlier refund of this payment is not final")
     return found
 
 

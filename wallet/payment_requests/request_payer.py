@@ -114,7 +114,9 @@ async def pay_request(
         minor = amount_to_pay(asked, amount, wallet.terms.exponents)
         if id_ is not None and not asked.several:
             raise Refused(
-                RejectReason.BAD_FIELD, "this request can be paid only once; do not pass an id"
+                RejectReason.BAD_FIELD,
+                "this payment request can be paid only once, so the wallet derives the "
+                "payment id from it; do not pass an id",
             )
     drawn = token_hex(32) if asked.several and id_ is None else None
     named = id_from(drawn or id_) if asked.several else b""
@@ -211,7 +213,11 @@ async def _attempt(
                 "An earlier attempt to pay this request exists, but its outcome could not be "
                 "retrieved."
             )
-            raise OutcomeUnknown(sentence, outcome.reference, hint="Repeat the call.")
+            raise OutcomeUnknown(
+                sentence,
+                outcome.reference,
+                hint="Repeat the call to retrieve the outcome of the earlier attempt.",
+            )
         return first
     return outcome
 
@@ -259,7 +265,7 @@ async def done_under(
     """
     found = await outcome_under(wallet, id_, timeout_s)
     if isinstance(found, Interim):
-        raise Held(found, "An earlier payment is not final")
+        raise Held(found, "An earlier payment for this payment request is not final")
     return found
 
 

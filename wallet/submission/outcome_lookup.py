@@ -58,10 +58,15 @@ class OutcomePoller:
                 if outcome is not None:
                     return outcome
             if self._endpoints.closed:
-                raise OutcomeUnknown("Not resolved yet: the wallet was closed", self._reference)
+                raise OutcomeUnknown(
+                    "The transaction's outcome is not known yet: the wallet was closed",
+                    self._reference,
+                )
             left_s = None if self._give_up_s is None else self._give_up_s - time.monotonic()
             if left_s is not None and left_s <= 0:
-                raise OutcomeUnknown(f"Not resolved yet: {self._last}", self._reference)
+                raise OutcomeUnknown(
+                    f"The transaction's outcome is not known yet: {self._last}", self._reference
+                )
             await asyncio.sleep(pause_s if left_s is None else min(pause_s, left_s))
             pause_s = min(2 * pause_s, self._endpoints.patience.pause_s_max)
 

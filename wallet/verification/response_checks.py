@@ -125,8 +125,8 @@ class Checker:
         error = from_problem(code, detail) if refuses else None
         if not isinstance(error, NotAccepted | Denied):
             raise Untrusted(
-                f"{node} refused the transaction with {code!r}, which is not a valid reason "
-                "for refusing a transaction before it is included in a block"
+                f"{node} refused to accept the transaction, but its reason code {code!r} is "
+                "not one that a node may return at submission"
             )
         return error
 
@@ -160,8 +160,9 @@ class Checker:
         # settle.
         if reason in _UNAUTHORISED or (digest is None and reason is RejectReason.ID_TAKEN):
             raise Untrusted(
-                f"{node} returned the receipt of a rejected transaction that did not consume "
-                "the id, so it does not prove the outcome of this payment"
+                f"{node} returned a receipt that does not prove this payment's outcome: it is "
+                "for a rejected transaction that did not consume the id (the payment's "
+                "idempotency key)"
             )
         return outcome_of(receipt, self._exponents)
 
@@ -227,8 +228,8 @@ class Checker:
         batch = bytes.fromhex(result.batch or "")
         if signed.reference.body_id not in siblings or batch_digest(siblings) != batch:
             raise Untrusted(
-                f"{node} reported the transaction as accepted, but the signed batch does not "
-                "contain it"
+                f"{node} reported the transaction as accepted, but the batch of transactions "
+                "that it returned as evidence does not contain it"
             )
         message = held_message(self._verifier.chain, self.genesis.lane, batch)
         holders, members = set(), self.members
@@ -252,14 +253,14 @@ class Checker:
         proof = answer.proof
         key = account_key(account)
         if proof.key != key.hex() or proof.value is None:
-            raise Untrusted(f"{node} returned a proof for another record")
+            raise Untrusted(f"{node} did not return a proof of the requested account's record")
         value, blind = bytes.fromhex(proof.value), bytes.fromhex(proof.blind)
         state = _read(node, "state proof", lambda: state_from_document(proof.state))
         block = _read(node, "block proof", lambda: block_from_document(proof.block))
         if len(blind) != 32:
             raise Untrusted(
-                f"{node} returned an account proof with a blinding value of {len(blind)} bytes "
-                "instead of 32"
+                f"{node} returned a malformed account proof: its blinding value (salt) has "
+                f"{len(blind)} bytes instead of 32"
             )
         self._expect(node, self._verifier.record(key, value, blind, state, block))
         record = _read(node, "account record", lambda: account_record.read(value))
@@ -271,7 +272,7 @@ class Checker:
         """
         record = _read(node, "record", lambda: record_from_bytes(data))
         if record.key != key:
-            raise Untrusted(f"{node} returned a proof for another record")
+            raise Untrusted(f"{node} returned a proof for another record than the one requested")
         self._expect(node, check_record(self._verifier, record))
         return record
 
@@ -328,8 +329,8 @@ class Checker:
             )
         if (outcome.height, outcome.lane) != (header.height, header.lane):
             raise Untrusted(
-                f"{node} returned a receipt for another height or lane (consensus group) than the "
-                "block that should prove it"
+                f"{node} returned an inconsistent receipt: the transaction outcome and the "
+                "block header have different heights or lanes (consensus groups)"
             )
         receipt = receipt_of(signed.raw, bundle.block, item)
         if (
@@ -337,7 +338,10 @@ class Checker:
             and receipt.findings is not None
             and not fits(receipt.findings, receipt.outcome.findings_hash)
         ):
-            raise Untrusted(f"{node} returned AML findings that do not match the receipt's hash")
+            raise Untrusted(
+                f"{node} returned anti-money-laundering findings that do not match the receipt's "
+                "hash of them"
+            )
         return outcome_of(receipt, self._exponents)
 
     def _answering(self, node: str, receipt: Receipt, signed: Signed) -> ReceiptOutcome:
@@ -347,8 +351,8 @@ class Checker:
         other_body = receipt.transaction != signed.raw
         if other_body and reason_of(outcome.reason) in _UNAUTHORISED:
             raise Untrusted(
-                f"{node} returned the receipt of a copy of the transaction that was signed with "
-                "another key"
+                f"{node} returned a receipt that does not prove this transaction's outcome: it "
+                "is for a rejected copy that was signed with another key"
             )
         return outcome_of(receipt, self._exponents)
 

@@ -112,7 +112,10 @@ class ProvenReads:
         try:
             height, news = quantity_from(found["height"], "height"), _list(found["found"])
         except (KeyError, TypeError, RpcError):
-            raise Untrusted("the books service returned malformed filter changes") from None
+            raise Untrusted(
+                "the books service returned a malformed response to a request for a filter's new "
+                "logs or blocks"
+            ) from None
         await self._reached(height)
         if question.kind == "logs":
             logs = await self._logs(news, question.filter)

@@ -81,8 +81,9 @@ class Absences:
         if start_ms >= mark.oldest_ms:
             raise Refused(
                 RejectReason.NOT_FOUND,
-                "This node cannot prove yet that the payment was never ordered, because the "
-                "time window that contains its deadline has not closed. Try again later.",
+                "This node cannot prove yet that the payment was never ordered (included in a "
+                "block). The proof becomes available some time after the payment's deadline "
+                "has passed. Try again later.",
                 closed_before_ms=mark.oldest_ms,
             )
         key = window_key(start_ms)

@@ -163,14 +163,16 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
         )
     if ordered != outcomes[: len(ordered)]:
         raise _false(
-            f"the outcomes of block {height} are out of order: outcomes of the block's own "
-            "transactions must come before those of payments from earlier blocks"
+            f"the peer sent the outcomes of block {height} out of order: the outcomes of the "
+            "block's own transactions must come first, followed by those of payments "
+            "submitted in earlier blocks"
         )
     wanted = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
     if [body_id(raw) for raw in outline.alone] != wanted:
         raise _false(
-            f"the peer sent the wrong transactions for block {height}: it must send exactly "
-            "those that were rejected without using up their idempotency key"
+            f"the peer sent the wrong transactions with the summary of block {height}: a "
+            "summary must include only the rejected transactions whose payment ids remain "
+            "unused, and all of them"
         )
     return outcomes
 

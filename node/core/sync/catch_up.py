@@ -223,7 +223,8 @@ class CatchUp:
                 if not isinstance(verdict, CheckedBody):
                     raise InvariantError(
                         "a certified block contains a transaction that this node considers "
-                        "invalid. If other members run a newer release, install it",
+                        "invalid. If the validators run a newer release, install that release "
+                        "on this node",
                         height=block.header.height,
                         reason=verdict.reason.code,
                     )
@@ -272,7 +273,7 @@ def _check_known(raises: RaiseLevel) -> None:
     if raises.meaning != level_digest(level):
         raise InvariantError(
             f"this release defines protocol level {raises.level} differently from the network. "
-            "Install the release that the other members run. No data is damaged"
+            "Install the release that the network's validators run. No data is damaged"
         )
 
 

@@ -85,10 +85,10 @@ async def join_in(
         return None
     if signed:
         raise OperationalError(
-            "this node's double-sign guard has signed before, but its ledger is missing. A "
-            "snapshot cannot restore the validator's earlier votes, so it could contradict "
-            "them. Replace this validator using the bank's spare id (`tallystick node "
-            "prepare-spare`)"
+            "this node's double-sign guard has signed before (the validator has voted), but "
+            "its ledger is missing. A snapshot cannot restore those votes, so the validator "
+            "could cast conflicting ones. Replace it with a new validator under the bank's "
+            "spare id (`tallystick node prepare-spare`)"
         )
     if aside.ready:
         aside.exchange()

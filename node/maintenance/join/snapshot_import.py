@@ -209,7 +209,9 @@ class SnapshotBuilder:
             blocks = blocks[: max(0, anchor.height - self.height)]
             certificate = anchor
         if not blocks or certificate is None:
-            raise _bad_proof(f"blocks up to {ends} have no quorum certificate")
+            raise _bad_proof(
+                f"the downloaded blocks up to height {ends} have no quorum certificate"
+            )
         link = self._chained(blocks)
         if (certificate.height, certificate.link) != (blocks[-1].header.height, link):
             raise _bad_proof(
@@ -217,7 +219,10 @@ class SnapshotBuilder:
             )
         self.check(certificate)
         if self._beginning and (fault := self._beginning[0].fault(blocks[0].header)) is not None:
-            raise _bad_proof(f"the snapshot has an invalid pruning boundary: {fault}")
+            raise _bad_proof(
+                "the snapshot's pruning boundary (the point before which blocks were deleted) is "
+                f"invalid: {fault}"
+            )
         self._keep(blocks, certificate, answer.opens)
         return len(blocks)
 
@@ -231,7 +236,10 @@ class SnapshotBuilder:
             if header.height != height or header.parent_link != link:
                 raise _bad_proof(f"block {height} does not extend the previous block")
             if header.epoch != self.epoch:
-                raise _bad_proof(f"block {height} belongs to a different epoch")
+                raise _bad_proof(
+                    f"downloaded block {height} belongs to a different epoch than the validator "
+                    "set that should have certified it"
+                )
             link = link_of(header, block.result)
         return link
 
@@ -301,7 +309,9 @@ class SnapshotBuilder:
                 "last downloaded block"
             )
         if any(key != schema.WINDOWS_FROM or len(value) != 16 for key, value in rows):
-            raise _bad_proof("the first state chunk contains unexpected rows")
+            raise _bad_proof(
+                "the first chunk of the downloaded state snapshot contains unexpected database rows"
+            )
         self._check_early_enough()
         self.drop_state()
         self._at = replace(self._at, certificate=certificate, source=source, number=1, rows=0)
@@ -341,7 +351,8 @@ class SnapshotBuilder:
         count = at.rows + len(rows)
         if len(rows) != len(chunk.rows) or count > self._rows_max:
             raise _bad_proof(
-                f"chunk {chunk.number} has duplicate rows or exceeds the row limit for the state"
+                f"chunk {chunk.number} of the downloaded state snapshot has duplicate rows, or "
+                "makes the snapshot exceed its row limit"
             )
         for key, value in rows.items():
             if key[:1] not in STATE_TABLES:

@@ -165,10 +165,10 @@ async def repair_in(
                 )
         if promises.lost_batches and not give_up_held:
             raise OperationalError(
-                f"{promises.lost_batches[0]}. This node acknowledged storing these payments, "
-                "and f other validators also store each of them (f is the number of faulty "
-                "validators tolerated). Nothing was changed; add --give-up-held to repair the "
-                "ledger without this node's copies"
+                f"{promises.lost_batches[0]}. Repairing the ledger would discard this node's "
+                "copies of these payments, which it had promised to store. Nothing was "
+                "changed. To repair anyway, add --give-up-held: f other validators also store "
+                "each payment (f is the number of faulty validators tolerated)"
             )
         own, came = LocalBlocks(source, _archived(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):

@@ -71,8 +71,8 @@ def _entries(store: Store, start_ms: int, count: int) -> WindowEntries:
         row = read(store, schema.consumed_row(start_ms, entries.rows))
         if not row or len(row) % ENTRY_BYTES:
             raise Damaged(
-                f"row {entries.rows} of the transactions recorded for this expiry period is "
-                "missing or truncated"
+                "the stored list of transactions that protects against replays is damaged: "
+                f"database row {entries.rows} is missing or truncated"
             )
         entries.add(row)
     return entries

@@ -39,7 +39,10 @@ async def cases(request: web.Request) -> web.Response:
             "The parameter `until` can only be used together with `since`.",
         )
     if "digest" in query and "since" in query:
-        raise Refused(RejectReason.BAD_REQUEST, "Specify either digest or a period, not both.")
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "Specify either `digest` (one held payment) or `since` (a period), not both.",
+        )
     digest = _digest_from(query["digest"]) if "digest" in query else None
     after = parse_place(query["after"]) if "after" in query else None
     limit = number_from(query["limit"], "limit") if "limit" in query else CASES_MAX

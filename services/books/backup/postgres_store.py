@@ -126,7 +126,9 @@ class PostgresStore:
                     is_complete = True
             if session.wait() or not is_complete:
                 errors.seek(0)
-                raise OperationalError(f"the store was not restored: {_text_of(errors.read())}")
+                raise OperationalError(
+                    f"the books database was not restored: {_text_of(errors.read())}"
+                )
 
 
 def client_settings(url: str) -> tuple[str, dict[str, str]]:

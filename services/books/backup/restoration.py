@@ -90,7 +90,8 @@ def _restore_files(
     if not source.keys_only:
         if manifest.engine != store.engine:
             raise OperationalError(
-                f"the backup is of a {manifest.engine} store, but `database` is {store.engine}"
+                f"cannot restore a {manifest.engine} backup: the `database` setting specifies "
+                f"a {store.engine} database"
             )
         verify(store_file, manifest.store_sha256)
     with ExitStack() as stack:
@@ -109,9 +110,9 @@ def _restore_files(
                 _merge_keys(vault, backup, has_keys)
             elif not is_paired:
                 raise OperationalError(
-                    "the keys that decrypt personal data are missing: neither this store's "
-                    f"key database nor the backup's {manifest.keys_file} exists. Pass that key "
-                    "backup, or any later one, with --keys"
+                    "the keys that decrypt personal data are missing: there is no matching "
+                    f"key database, and the backup's key file {manifest.keys_file} was not "
+                    "found. Pass that key backup, or any later one, with --keys"
                 )
             vault.begin(secret)
             key_reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
@@ -142,13 +143,14 @@ def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[Pers
         return store.peek(_erasure_log)
     if source.keys_only:
         raise OperationalError(
-            "--keys-only requires the store that the backup was made from, but the configured "
-            "books database is missing or is a different one"
+            "--keys-only requires the books database that the backup was made from, but the "
+            "configured database is missing or is a different one"
         )
     if current is not None and store.peek(_has_records):
         raise OperationalError(
-            "the current store is not the one that the backup was made from, and restoring "
-            "would overwrite its records. Check --config, or move that store away first"
+            "the configured books database is not the one that the backup was made from, and "
+            "restoring would overwrite its records. Check --config, or move that database "
+            "away first"
         )
     return None
 

@@ -162,7 +162,10 @@ class BlockRangeVerifier:
         """Return the validator set change if the range ends its epoch, and otherwise None."""
         *others, last = run.blocks
         if any(block.result.next_epoch != NO_CHANGE for block in others):
-            raise _invalid("the block range continues past the end of an epoch")
+            raise _invalid(
+                "the node sent a range of blocks that continues past a validator set change; a "
+                "range must stay within one epoch"
+            )
         if (run.opens is None) != (last.result.next_epoch == NO_CHANGE):
             raise _invalid(
                 f"block {last.header.height}: the next validator set is missing or unexpected"
@@ -182,8 +185,9 @@ def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
     if len(links) == 1:
         if run.peaks:
             raise _invalid(
-                "the node sent Merkle subtree roots of the block history with a single block; "
-                "they are allowed only with several blocks"
+                "the node's response contains an unexpected history proof: Merkle subtree "
+                "roots are allowed only in a response with several blocks, but this one has a "
+                "single block"
             )
         return
     first, last = run.blocks[0].header, run.blocks[-1].header
@@ -219,7 +223,8 @@ def _check_contents(block: RunBlock) -> None:
     if block.findings and _committed(block) != commitments_to(block.findings):
         raise _invalid(
             f"the anti-money-laundering findings of block {height} do not match the "
-            "commitments in its outcomes"
+            "commitments in its outcomes (the hashes recorded in the block's transaction "
+            "results)"
         )
 
 

@@ -127,7 +127,10 @@ class OnlineTrees:
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved half-space trees ({error})") from None
         if known.digest != DIGEST:
-            raise OperationalError("the saved half-space trees use different settings")
+            raise OperationalError(
+                "the saved anomaly detection model (half-space trees) was built with different "
+                "settings than this release uses"
+            )
         if known.masses:
             found._trees.learn_one(dict.fromkeys(READS, 0.0))  # builds the trees from the seed
             for node, (newer, older) in zip(found._nodes(), known.masses, strict=True):

@@ -196,7 +196,11 @@ def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) ->
     batch = _BATCH.decode(plain)
     ids = [each.payment for each in batch.payments] + [each.notice for each in batch.notices]
     if not ids or len({*ids}) != len(ids):
-        raise Refused(RejectReason.BAD_FIELD, "the envelope is empty or contains a duplicate id")
+        raise Refused(
+            RejectReason.BAD_FIELD,
+            "the envelope from the other bank's gateway contains no messages, or two messages "
+            "with the same id",
+        )
     return batch
 
 

@@ -90,9 +90,10 @@ class Journal:
                     journal._keep(unseal(bytes.fromhex(entry.raw), digester), entry.id)
             except (msgspec.DecodeError, Refused) as error:
                 raise BadFile(
-                    f"{path}, line {number}: not a journal of this network: {error}",
-                    hint="Without the correct journal, payments may be made twice. Find it before "
-                    "you continue.",
+                    f"{path}, line {number}: the file is damaged or is not a journal of this "
+                    f"network's payments: {error}",
+                    hint="Without the journal of payments already sent, payments may be made "
+                    "twice. Find the correct journal file before you continue.",
                 ) from None
         return journal
 
