@@ -210,7 +210,7 @@ def account_of(account: object) -> AccountId:
     if not isinstance(account, bytes):
         raise Refused(
             RejectReason.BAD_FIELD,
-            "an account id must be given as 20 bytes or as a string of 40 hex digits, but got "
+            "an account id must be given as 20 bytes or as a string of 40 hex digits, not "
             f"{kind_of(account)}",
         )
     if len(account) == 33:
@@ -245,8 +245,8 @@ def id_of(id_: object) -> PaymentId:
     if len(id_) != 32:
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"a payment id given as bytes must be exactly 32 bytes, but got {len(id_)}; to use "
-            "an id such as an invoice number, pass your own reference as a string",
+            f"a payment id given as bytes must be exactly 32 bytes, not {len(id_)} bytes; to "
+            "use an id such as an invoice number, pass your own reference as a string",
         )
     return PaymentId(id_)
 
