@@ -107,7 +107,8 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     """Rebuild the tables from the stored block records, and switch to the new tables when they are
     complete.
 
-    The books service can keep running. User data such as references, webhooks and notes is kept.
+    The books service can keep running during this command. User data such as references, webhooks
+    and notes is kept.
     """
     from tallystick.services.books.config import load_config
     from tallystick.services.books.processes import run_rebuild
@@ -141,7 +142,8 @@ def backup(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Back up the store and its key database. The services may keep running."""
+    """Back up the books database and the database of its encryption keys. The services may keep
+    running."""
     from tallystick.services.books.backup.creation import create_backup
     from tallystick.services.books.backup.stores import store_at
     from tallystick.services.books.config import database_url, load_config
@@ -188,9 +190,11 @@ def restore(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Restore the store and its keys from a backup, and repeat the erasures made since.
+    """Restore the books database and its keys from a backup, and repeat the erasures of personal
+    data that were made after the backup.
 
-    Stop every service that uses the store first. If the command is interrupted, run it again.
+    Before you restore, stop every service that uses the books database. If the command is
+    interrupted, run it again.
     """
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
@@ -255,7 +259,7 @@ def prove(
     """Generate proofs of past account balances for verifiable statements, by re-executing the
     stored blocks.
 
-    `run` also does this when a user requests a verifiable statement.
+    `tallystick books run` also generates these proofs when a user requests a verifiable statement.
     """
     from tallystick.network.proofs.payment_details import parse_account
     from tallystick.services.books.config import load_config

@@ -27,7 +27,8 @@ def show_checkpoint(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Fetch a checkpoint from a running node. Verify it with `tallystick checkpoint verify`."""
+    """Fetch a checkpoint from a running node. Verify the checkpoint with `tallystick checkpoint
+    verify`."""
     from tallystick.cli.node_client import NodeClient
 
     settings = settings_of(config, as_json)

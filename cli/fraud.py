@@ -177,7 +177,8 @@ def evaluate(
     seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
     as_json: Json = False,
 ) -> None:
-    """Evaluate a model on synthetic towns that were not used for its training or its model card."""
+    """Evaluate a model on simulated payment data that was used neither to train the model nor to
+    compute the metrics in its model card."""
     import msgspec
 
     from tallystick.services.fraud.model_builder import (

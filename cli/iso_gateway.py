@@ -50,8 +50,8 @@ def send_messages(
     """Submit a file to the running gateway and print the response. Resubmitting the same file never
     pays twice.
 
-    Exit codes: 0 settled or answered; 1 rejected or not accepted; 3 still pending, so resubmit the
-    file to check again.
+    Exit codes: 0 if the payment settled or the query was answered, 1 if the message was rejected or
+    not accepted, 3 if it is still pending. To check a pending message, submit the file again.
     """
     _need_books()
     from tallystick.services.iso.config import load_config

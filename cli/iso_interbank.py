@@ -50,8 +50,8 @@ def make_card(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Create this gateway's descriptor (card), signed with the bank's root key. It contains no
-    secrets; send it to the other banks.
+    """Create the descriptor file (card) that introduces this gateway to other banks, signed with
+    the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
     """
 
     async def work(desk: "GatewayAdmin") -> "tuple[Card, Path, int]":
@@ -107,8 +107,9 @@ def prove_message(
     out: Annotated[Path, typer.Option("--out", "-o", help="Output file.")],
     as_json: Json = False,
 ) -> None:
-    """Write a proof of which message a settled payment was for. Either bank can create it, and a
-    third party can check it offline with `tallystick receipt verify`.
+    """Write a proof that links a settled payment to its ISO 20022 message. The payer's bank or the
+    payee's bank can create the proof, and a third party can check it offline with `tallystick
+    receipt verify`.
 
     The file contains the whole message, including names and accounts.
     """

@@ -46,7 +46,8 @@ def report(
     """Write an account's report for one day, with the opening balance, entries and closing balance
     in each currency.
 
-    Running it again overwrites the files. The books service can keep running.
+    Running the command again overwrites the report files. The books service can keep running during
+    this command.
     """
     try:
         import sqlalchemy  # noqa: F401

@@ -61,8 +61,8 @@ def run(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Publish events until SIGTERM, resuming from the topic's stored position. Logs JSON lines to
-    standard error.
+    """Publish events until SIGTERM, resuming from the ledger position that is stored in Kafka. Logs
+    JSON lines to standard error.
     """
     from tallystick.services.relay.config import load_config
     from tallystick.services.relay.service import run_relay

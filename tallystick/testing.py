@@ -81,7 +81,8 @@ class RunningNetwork:
         """Create the network's files without starting any node.
 
         Args:
-            folder: The directory for the network's files. It must be empty or absent.
+            folder: The directory for the network's files. The directory must be empty or must not
+                exist yet.
             members: The number of validators.
             engine: The consensus engine, "pbft" or "raft".
             parameters: The genesis parameters.
@@ -178,7 +179,8 @@ class RunningNetwork:
         Args:
             participant: The name of the bank, such as "bank-a".
             signer: The customer's key.
-            tier: The customer's due diligence tier. Tier 0 can pay little or nothing.
+            tier: The customer's due diligence tier. Under the AML limits, an account in tier 0 can
+                send little or nothing.
 
         Returns:
             The id of the new account.
@@ -290,7 +292,7 @@ class RunningNetwork:
             name: One of the names in `running`.
 
         Returns:
-            The node's components. They are not a stable API.
+            The node's components. These components are internal and may change in any release.
 
         Raises:
             KeyError: The node is not running.
@@ -394,10 +396,12 @@ def running_network(
     """Run a separate test network for the duration of a `with` block.
 
     The ledger processes expirations in batches, so a held payment can expire up to a minute after
-    its deadline. Pass `Parameters(window_ms=1_000)` to shorten that delay to a second.
+    its deadline. Pass `Parameters(window_ms=1_000)` to make held payments expire within a second of
+    their deadline.
 
     Args:
-        folder: The directory for the network's files. It must be empty or absent.
+        folder: The directory for the network's files. The directory must be empty or must not exist
+            yet.
         members: The number of validators.
         engine: The consensus engine, "pbft" or "raft".
         parameters: The genesis parameters.
@@ -426,8 +430,8 @@ def _quiet() -> None:
 
 @pytest.fixture(scope="session")
 def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """A pytest fixture with four real validators. All tests in the session share it, so use
-    separate ids and accounts.
+    """A pytest fixture with four real validators. All tests in the session share this network, so
+    give each test its own payment ids and accounts.
     """
     with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
         yield network
@@ -436,9 +440,9 @@ def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run
 def free_base_port(count: int) -> int:
     """Find a range of consecutive free ports.
 
-    A port from an earlier call may look free because it is bound only later, for example by the
-    books service. Each call therefore searches after the previous call's range, and each
-    pytest-xdist worker uses its own part of the port range `PORTS`.
+    A port that an earlier call returned may still look free, because the server that will use it,
+    such as the books service, has not started yet. Each call therefore searches after the previous
+    call's range, and each pytest-xdist worker uses its own part of the port range `PORTS`.
 
     Args:
         count: The number of ports.

@@ -111,7 +111,7 @@ class BlockingWallet:
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
             signer: The key that signs transactions. Without a signer the wallet is read-only.
             account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
-                of the participant that owns the signer's key.
+                (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
             patience: The `Timeouts` for requests and retries.
@@ -223,9 +223,10 @@ class BlockingWallet:
         arrives.
 
         To process each payment exactly once, save its ledger position (`place`) in the same
-        database transaction that processes the payment, and pass it as `after` on restart. The
-        stream skips reserved funds that return to the account when a hold ends. It also skips
-        entries that this SDK release cannot decode.
+        database transaction that processes the payment, and pass it as `after` on restart. When a
+        hold on one of the account's own payments ends and the reserved funds return, the stream
+        does not report those funds as an incoming payment. The stream also skips history entries
+        that this SDK release cannot decode.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -273,8 +274,8 @@ class BlockingWallet:
     def close(self) -> None:
         """Close all connections. This method is idempotent.
 
-        Calls in progress on other threads end with what is known so far. A payment that was
-        already sent raises `OutcomeUnknown`.
+        Calls that are in progress on other threads stop waiting and report what they know so far. A
+        call that has already sent a payment raises `OutcomeUnknown`.
 
         Raises:
             WalletError: The method was called inside a running event loop.

@@ -69,8 +69,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
-    `async with`. Methods that use the network raise `Closed` after that, and methods that sign
-    raise `BadFile` if the wallet has no signer or no account.
+    `async with`. After the wallet is closed, methods that use the network raise `Closed`. Methods
+    that sign raise `BadFile` if the wallet has no signer or no account.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
             signer: The key that signs transactions. Without a signer the wallet is read-only.
             account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
-                of the participant that owns the signer's key.
+                (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
             patience: The `Timeouts` for requests and retries.
@@ -142,7 +142,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
             signer: The key that signs transactions. Without a signer the wallet is read-only.
             account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
-                of the participant that owns the signer's key.
+                (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
             patience: The `Timeouts` for requests and retries.
@@ -182,15 +182,16 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         different payment, that payment fails with the reason ID_TAKEN.
 
         The ledger remembers a used id for two days by default (twice the genesis parameter
-        `max_validity_ms`). During that time, ID_TAKEN is returned as a `Rejected` outcome. After
-        that, the wallet raises it as `NotSent`. To find older payments, the wallet looks up the id
-        on the nodes and in the books service before it signs. If all nodes have pruned old blocks
-        and there is no books service, duplicates are detected only while the ledger remembers the
-        id.
+        `max_validity_ms`). While the ledger remembers the id, a different payment with that id
+        returns a `Rejected` outcome with the reason `ID_TAKEN`. Once the ledger has forgotten the
+        id, the wallet raises `NotSent` with the same reason. To detect a duplicate of a payment
+        that the ledger has forgotten, the wallet looks up the id on the nodes and in the books
+        service before it signs. If all nodes have pruned old blocks and there is no books service,
+        duplicates are detected only while the ledger remembers the id.
 
-        Use `timeout_s` to limit the wait. If you cancel the asyncio task instead, the call cannot
-        tell you the id that it generated, so you can look up the outcome later only if you supplied
-        your own `id`.
+        Use `timeout_s` to limit the wait. If you end the wait by cancelling the asyncio task, the
+        call cannot return the payment id that it generated. After such a cancellation, you can look
+        up the outcome only if you supplied your own `id`.
 
         Args:
             creditor: The payee's account, as 20 bytes or 40 hex digits.
@@ -199,8 +200,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             id: The idempotency key: 32 bytes, 64 hex digits, a UETR or your own reference. Random
                 by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
                 none. Ignored with `may_wait`.
             payload_root: A 32-byte hash that links the transaction to off-ledger data, such as an
@@ -213,8 +214,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
                 was never ordered.
             may_wait: If True, a payment that an AML rule would reject can be held for manual review
                 by the payer's bank instead, with its funds reserved. The hold expires after
-                `valid_for_s`, which then defaults to the network's maximum (normally one day).
-                Requires protocol level 3.
+                `valid_for_s` seconds. With `may_wait`, `valid_for_s` defaults to the network's
+                maximum validity (normally one day). Requires protocol level 3.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final". If
@@ -222,8 +223,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             to get the final outcome.
 
         Raises:
-            NotSent: An argument is invalid, or `id` belongs to a different payment that is too old
-                for the ledger to remember. Nothing was sent.
+            NotSent: An argument is invalid, or `id` was already used for a different payment, so
+                long ago that the ledger itself would no longer reject the reuse. Nothing was sent.
             Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -269,8 +270,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             asset: The asset code.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -318,8 +319,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
             tier: The customer's due diligence tier, from 0 to 3, which selects the AML limits.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
@@ -370,8 +371,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
                 may change any account of that bank.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             payload_root: A 32-byte hash that links the transaction to off-ledger data.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
@@ -415,15 +416,16 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
 
         Args:
             transactions: The signed transactions.
-            sent_before: Indexes of transactions that an earlier call may have sent. These may have
-                settled even if their deadline has passed.
+            sent_before: Indexes of transactions that an earlier call may have sent. A transaction
+                that was sent earlier may have settled even if its deadline has now passed.
             timeout_s: The maximum time for the whole call, in seconds. By default it waits until
                 each transaction is final or has provably expired.
             progress: Called with the number of finished transactions.
             ended: Called with each transaction's index and its outcome or error as soon as that is
                 known, so that an interrupted call loses no results.
-            wait: With "final", wait until held payments are decided. With "ordered", report a held
-                payment as the error `Held`, whose `outcome` is the `Interim`.
+            wait: With "final", the call waits until payments that are held for manual review are
+                decided. With "ordered", the call reports a held payment as the error `Held`, whose
+                `outcome` attribute is the payment's `Interim` outcome.
 
         Returns:
             One final outcome or `WalletError` for each transaction, in input order. Errors of
@@ -464,14 +466,15 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
     ) -> Outcome:
         """Look up the outcome of a transaction, for example after `OutcomeUnknown`.
 
-        Without `transaction`, the call returns the current state. With it, the call polls until it
-        gets a final receipt or a proof that the transaction was never ordered and never can be
-        (`Expired.absence`). That proof becomes available shortly after the deadline of the
-        transaction: within the genesis parameter `window_ms`, one minute by default.
+        If you omit the `transaction` argument, the call returns the transaction's current state
+        without waiting. With `transaction`, the call polls until it gets a final receipt or a proof
+        that the transaction was never ordered and never can be (`Expired.absence`). The
+        non-inclusion proof becomes available shortly after the transaction's deadline: within the
+        genesis parameter `window_ms`, one minute by default.
 
         Args:
-            account: The payer's account. Alternatively pass a `Reference`, or an error that has
-                one, and omit `id`.
+            account: The payer's account. Instead of an account and an `id`, you can pass a
+                `Reference` or an error that carries a `Reference`.
             id: The transaction's idempotency key.
             digest: Look up only the transaction with this digest. By default the call returns the
                 outcome of whichever transaction used the id.
@@ -480,12 +483,13 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
                 `transaction`.
 
         Returns:
-            A verified `Settled`, `Rejected` or `Expired`. Without `transaction` it can also be
-            `Interim` or `Pending`.
+            A verified `Settled`, `Rejected` or `Expired`. If you omit `transaction`, the result can
+            also be `Interim` or `Pending`.
 
         Raises:
             NotSent: The arguments do not identify a transaction, or do not match `transaction`.
-            NotFound: No node knows the transaction. It may still be ordered until its deadline.
+            NotFound: No node knows the transaction. The transaction may still be included in a
+                block until its deadline.
             Archived: The responding nodes have pruned the transaction's block.
             OutcomeUnknown: Polling timed out.
             Denied: The token is invalid or may not read this data.

@@ -23,7 +23,8 @@ class WalletError(Exception):
 
     Attributes:
         code: A stable identifier for programs, such as "UNREACHABLE".
-        message: A description of the error for people. Its wording can change between releases.
+        message: A human-readable description of the error. The wording of the message can change
+            between releases.
         hint: What to do about the error. It may be empty.
     """
 
@@ -197,7 +198,7 @@ class NotAccepted(WalletError):
         """Return a copy of this error whose message says "This request was not accepted" instead of
         "Nothing was accepted".
 
-        Use it if an earlier request may already have submitted the same transaction.
+        Use this method if an earlier request may already have submitted the same transaction.
 
         Returns:
             An error with the same reason, hint and reference.

@@ -26,8 +26,8 @@ def doctor(
 ) -> None:
     """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
-    Changes nothing. Exit codes: 0 all checks passed; 3 there are warnings (look); 1 there are
-    problems to fix (mend).
+    Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings (marked `look`), 1
+    if there are problems to fix (marked `mend`).
     """
     findings = list(_findings(config, as_json))
     worst = max(finding.verdict for finding in findings)

@@ -152,8 +152,8 @@ def drain(
     back: Annotated[bool, typer.Option("--back", help="Return the server to service.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Drain a server from the load balancer before stopping it. Use `--back` after it has
-    restarted.
+    """Drain a server from the load balancer before stopping it. After the server has restarted, run
+    this command with `--back` to return the server to the load balancer.
     """
     from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 

@@ -209,8 +209,8 @@ def compare(
     key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
-    """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if they
-    differ.
+    """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if the
+    two ledgers differ.
     """
     from tallystick.cli.ledger.compare import compare_ledgers
 
@@ -234,8 +234,8 @@ def export(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Export a running node's history up to its latest checkpoint as static tiles for a web server.
-    Only new files are written.
+    """Export a running node's history up to its latest checkpoint as static files (tiles) that a
+    web server can publish. Only new files are written.
     """
     from tallystick.cli.ledger.export import add_cosignatures, export_tiles
     from tallystick.cli.node_client import NodeClient

@@ -132,8 +132,8 @@ def make_keys(
     name: Annotated[str, typer.Option("--name", help="The validator's name.")],
     as_json: Json = False,
 ) -> None:
-    """Generate the keys for a bank's first validator. Prints what the governor and the other banks
-    need in order to admit it.
+    """Generate the keys for a bank's first validator. Prints the details that the network's
+    governor and the other banks need to admit the validator.
     """
     from tallystick.cli.bootstrap.validator_keys import make_member_keys
     from tallystick.node.storage.key_sources import make_key_file
@@ -163,7 +163,8 @@ def _observers() -> None:
 
 @observer_app.command("run")
 def run_observer(config: Config, join: Join = False, as_json: Json = False) -> None:
-    """Run an observer until SIGTERM. Exits with 70 if it halts or detects a divergence."""
+    """Run an observer until SIGTERM. Exits with 70 if the observer halts or computes a different
+    result for a block than the validators did."""
     from tallystick.node.composition import compose_observer
 
     _run(compose_observer, config, join, as_json)
@@ -217,7 +218,8 @@ def status(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Show whether the running node is ready and, if not, why. Exits with 1 if it is not ready."""
+    """Show whether the running node is ready and, if not, why. Exits with 1 if the node is not
+    ready."""
     # the caller may not be able to read the keys
     settings = settings_of(config, as_json, files=False)
     bearer = None if token is None else read_bearer_token(token, as_json)

@@ -49,10 +49,11 @@ def list_evidence(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """List the validators against which this node has evidence of misbehaviour. Verify it with
-    `tallystick evidence verify`.
+    """List the validators against which this node has evidence of misbehaviour. Verify the evidence
+    with `tallystick evidence verify`.
 
-    Exit codes: 0 the node responded, with or without evidence; 1 no response, or an invalid one.
+    Exit codes: 0 if the node responded, with or without evidence, 1 if its response is missing or
+    invalid.
     """
     settings = settings_of(config, as_json)
     bearer = read_bearer_token(token, as_json)

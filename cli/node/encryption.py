@@ -32,12 +32,12 @@ Wait = Annotated[
 
 @node_app.command("rekey")
 def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
-    """Rotate the storage key to the `new_key` set in node.toml. If none is set, rotate only the
-    data keys.
+    """Rotate the storage key to the `new_key` set in node.toml. If `new_key` is not set, rotate
+    only the data keys, which encrypt the stored rows.
 
-    Afterwards only the new key can decrypt the data. Rows are re-encrypted with new data keys
-    gradually, a few per block, or all of them with --wait. The node can be running or stopped, and
-    a crash at any point loses no data.
+    Afterwards only the new key can decrypt the data. The node re-encrypts the stored rows with new
+    data keys gradually, a few rows per block. With `--wait`, the command waits until every row is
+    re-encrypted. The node can be running or stopped, and a crash at any point loses no data.
     """
     from tallystick.node.storage.folder_lock import FolderInUse
     from tallystick.node.storage.key_sources import open_keys

@@ -169,7 +169,8 @@ def separate(
 ) -> None:
     """Detach identifiers that were attributed to a person by mistake.
 
-    The identifiers, and the records that refer to them, become a separate person.
+    The detached identifiers, and the records that refer to them, are then stored under a separate
+    person.
     """
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books import person_separation
@@ -207,7 +208,8 @@ def repair(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Reconcile the store with the key database: complete erasures and rebuild the search index.
+    """Reconcile the books database with the database of its encryption keys: finish incomplete
+    erasures of personal data, and rebuild the search index.
 
     The services may keep running.
     """

@@ -70,8 +70,8 @@ def install_node(
     """Install the node as a systemd service that runs as a dedicated, unprivileged user. Requires
     root.
 
-    Makes that user the owner of the node's keys and data, and writes the unit. Run it again after
-    changing paths or ports, and after an upgrade.
+    Makes the service's user the owner of the node's keys and data, and writes the systemd unit
+    file. Run this command again after changing paths or ports, and after an upgrade.
     """
     from tallystick.cli.systemd.service_requirements import backup_task, node_service, tiles_task
 
@@ -108,7 +108,8 @@ def install_web3(
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Install the web3 server as a systemd service that runs as the books user. Requires root."""
+    """Install the web3 server as a systemd service that runs as the books service's system user.
+    Requires root."""
     from tallystick.cli.systemd.service_requirements import web3_service
     from tallystick.services.books.config import load_config
 
@@ -123,7 +124,8 @@ def install_relay(
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Install the relay as a systemd service that runs as the books user. Requires root."""
+    """Install the relay as a systemd service that runs as the books service's system user. Requires
+    root."""
     from tallystick.cli.systemd.service_requirements import relay_service
     from tallystick.services.relay.config import load_config
 
@@ -136,8 +138,8 @@ def install_hub(
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Install the ISO 20022 gateway as a systemd service that runs as the books user. Requires
-    root.
+    """Install the ISO 20022 gateway as a systemd service that runs as the books service's system
+    user. Requires root.
     """
     from tallystick.cli.systemd.service_requirements import hub_service
     from tallystick.services.iso.config import load_config
@@ -151,8 +153,8 @@ def install_fraud(
     only_print: Print = False,
     as_json: Json = False,
 ) -> None:
-    """Install the fraud service under systemd, as the books user with read-only access to the
-    models. Requires root.
+    """Install the fraud service under systemd, as the books service's system user, with read-only
+    access to the models. Requires root.
     """
     from tallystick.cli.systemd.service_requirements import fraud_service
     from tallystick.services.fraud.config import load_config

@@ -88,8 +88,10 @@ class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The final count and Merkle root of the transactions whose deadlines fell in one past period.
 
-    This is the permanent state record of a closed expiry window. Empty windows have no record. It
-    has one field fewer than `OpenWindow`, so a running hash cannot be passed off as a root.
+    Such a period is called an expiry window, and this record stays in the ledger state permanently
+    once the period has ended. Empty windows have no record. This record has one field fewer than
+    the record of a window that is still open (`OpenWindow`), so an open window's running hash
+    cannot be passed off as a final Merkle root.
     """
 
     count: Annotated[int, Meta(ge=1, le=2**63 - 1)]
@@ -97,10 +99,12 @@ class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class WindowsMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The state record that tracks which periods of transaction deadlines have been finalized.
+    """The state record that tracks which time periods are closed, so that no transaction with a
+    deadline in them can be added.
 
     Its key is `windows`. Each period is an expiry window, identified by its start time in
-    milliseconds. Closing a window finalizes its transactions in a Merkle tree.
+    milliseconds. When a period has ended, the ledger closes its window: it builds a final Merkle
+    tree of the transactions whose deadlines fell in that period.
     """
 
     format: Annotated[int, Meta(ge=1, le=1)]

@@ -114,7 +114,8 @@ def receipt_to_bytes(receipt: Receipt) -> bytes:
         receipt: The receipt to serialize.
 
     Returns:
-        The file contents. Store them unchanged: `receipt_from_bytes` rejects any reformatting.
+        The file contents. Store the returned bytes unchanged: `receipt_from_bytes` rejects any
+        reformatting.
 
     Raises:
         Refused: The receipt contains a value that the format cannot represent.
@@ -151,7 +152,8 @@ def absence_to_bytes(absence: Absence) -> bytes:
         absence: The proof to serialize.
 
     Returns:
-        The file contents. Store them unchanged: `absence_from_bytes` rejects any reformatting.
+        The file contents. Store the returned bytes unchanged: `absence_from_bytes` rejects any
+        reformatting.
 
     Raises:
         Refused: The proof contains a value that the format cannot represent.

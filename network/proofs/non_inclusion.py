@@ -54,9 +54,11 @@ _VERSION: Final = 1
 
 
 class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A leaf of a sorted Merkle tree that is adjacent to where the absent transaction would be.
+    """Part of a non-inclusion proof: a leaf of a sorted Merkle tree that is adjacent to where the
+    absent transaction would be.
 
-    It is an entry of a closed expiry window, with its index and Merkle path.
+    The tree lists the transactions whose deadlines fell in one past period (a closed expiry
+    window). The leaf comes with its index and Merkle path.
     """
 
     index: U64
@@ -67,8 +69,9 @@ class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The Merkle proofs with which a node shows that a transaction was never included in a block.
 
-    They show that, as of a certified block, the transaction's expiry window (all ordered
-    transactions with deadlines in the same period) is closed and does not contain it.
+    The ledger groups transactions into time periods by their deadlines (expiry windows). The proofs
+    show that the period of this transaction's deadline has closed as of a certified block, and that
+    the transaction is not in that period's group.
     """
 
     mark: WindowsMark
@@ -95,7 +98,8 @@ class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     Attributes:
         version: The format version.
         digest: The 32-byte digest of the transaction.
-        proof: The expiry window and the certified block that prove the claim.
+        proof: The Merkle proofs and the certified block which show that the transaction is in no
+            block.
     """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]

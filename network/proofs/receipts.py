@@ -171,7 +171,8 @@ def is_outcome_v2(leaf: bytes) -> bool:
 
 
 class Anchor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """Proves that a receipt's block is final through a later block that has a quorum certificate.
+    """Proof that a receipt's block is final because a later block, which builds on it, has a quorum
+    certificate.
 
     The later block's header has a Merkle root over all earlier block hashes (the history root).
     """
@@ -186,7 +187,8 @@ class EpochStep(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     """Proof of one validator set change: the new set, and the block in which the old set approved
     it.
 
-    That block is the last of the old set's epoch, and comes with its quorum certificate.
+    The approving block is the last block of the old validator set, and the proof includes that
+    block's quorum certificate.
     """
 
     header: Header
@@ -204,7 +206,8 @@ EPOCH_STEP = Codec(EpochStep, bytes_max=80 * 1024)
 class BlockProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """Proof that a block is final, shared by all receipts of that block.
 
-    Tree sizes are omitted, because no signature covers them and `root_of_path` does not need them.
+    The proof omits the sizes of the Merkle trees, because no signature covers the sizes and a
+    Merkle path can be verified without them.
     """
 
     header: Header

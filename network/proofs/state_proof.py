@@ -79,8 +79,9 @@ class Step(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 class StateProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A Merkle proof that a key is present in, or absent from, the ledger state.
 
-    It consists of the key's leaf bucket and the inner nodes above it. It reveals the key hashes and
-    leaf hashes of up to 31 neighbours, but not their values.
+    The proof consists of the bucket (the group of tree leaves) that the key belongs to, and the
+    inner nodes above that bucket. The proof reveals the key hashes and leaf hashes of up to 31
+    other records in that bucket, but not the values of those records.
     """
 
     bucket: Annotated[bytes, Meta(max_length=64 * BUCKET_KEYS_MAX)]

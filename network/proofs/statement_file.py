@@ -51,7 +51,8 @@ Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 class StatementRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The state of an account after one block, with its proof, as included in an account statement.
 
-    It is a `ProvenRecord` without the data that the statement stores once for all records.
+    It is like a `ProvenRecord`, but omits the data that all records of a statement share, which the
+    statement stores only once.
     """
 
     value: bytes | None

@@ -95,7 +95,7 @@ class Genesis(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     Attributes:
         version: The format version, always 1.
         name: The network's display name.
-        lane: The number of the consensus group.
+        lane: The number of the consensus group (the validators that order one ledger).
         engine: The consensus engine, "pbft" or "raft".
         created_ms: The creation time, in milliseconds since the Unix epoch.
         parameters: Timeouts, validity periods and block limits.

@@ -54,8 +54,8 @@ class CheckpointKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
 
 class SpareEntry(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A validator id reserved for a bank, so that it can replace its validator once without
-    approval.
+    """An unused validator id that is reserved for a bank, so that the bank can replace its
+    validator once without the other banks' approval.
     """
 
     id: MemberId

@@ -41,7 +41,8 @@ def _outcome(number: int, code: str, sentence: str) -> _Reason:
 class RejectReason(Enum):
     """The reason why a request was refused or a transaction did not settle.
 
-    Numbers below 100 are refusals before ordering. Numbers from 100 appear in receipts.
+    Reason numbers below 100 mean that a request was refused before it reached a block. Reason
+    numbers of 100 and above appear in receipts.
     """
 
     MALFORMED = _refusal(

@@ -259,8 +259,8 @@ class Submitter(Protocol):
         participant: ParticipantId | None,
         timeout_s: float,
     ) -> tuple[Answer, ...]:
-        """Submit transactions and return one result for each, in order. After a timeout, each
-        result is the state reached so far. May raise `Refused`.
+        """Submit transactions and return one result for each, in order. If the wait times out, each
+        result shows the state that its transaction has reached so far. May raise `Refused`.
         """
         ...
 

@@ -140,8 +140,9 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/absences/{account}/{id}",
         _READERS,
-        "Get a proof that a transaction was never ordered and never can be. Available once "
-        "the window that contains its deadline has closed.",
+        "Get a proof that a transaction was never ordered and never can be. The proof is "
+        "available once the time period (expiry window) that contains the transaction's deadline "
+        "has closed.",
         None,
         query=(
             ("digest", f"The transaction digest (32 bytes, hex). {_NEEDED}"),
@@ -185,8 +186,9 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/addresses/{address}",
         _ANYBODY_KNOWN,
-        "Check whether an Ethereum address belongs to an account. It does if its key alone "
-        "can spend from the account, or if the account was opened with only that key.",
+        "Check whether an Ethereum address belongs to an account. The address belongs to the "
+        "account if the address's key alone can spend from the account, or if the account was "
+        "opened with only that key.",
         schemas.AddressResponse,
         query=(
             (
@@ -235,7 +237,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/blocks/{height}",
         _ALL_READERS,
-        "Get a certified block's header, result, quorum certificate and body ids.",
+        "Get a certified block's header, result, quorum certificate and transaction hashes (body "
+        "ids).",
         schemas.BlockResponse,
         query=(_READ,),
         refusals=(*_LOOKUP, RejectReason.BELOW_SNAPSHOT),
@@ -245,8 +248,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/blocks",
         _ALL_READERS,
-        "Get a range of certified blocks with their transactions and outcomes, in storage "
-        "format. The books service uses this to follow the ledger.",
+        "Get a range of certified blocks with their transactions and outcomes, in storage format. "
+        "The books service uses this route to follow the ledger.",
         None,
         query=(
             ("from", f"The height of the first block. {_NEEDED}"),
@@ -305,8 +308,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/history/links",
         _ANYBODY_KNOWN,
-        "Get consecutive 32-byte block hashes (`links`), up to the response limit. They are "
-        "the leaves of the history's Merkle tree.",
+        "Get consecutive 32-byte block hashes (`links`), up to the response limit. The block "
+        "hashes are the leaves of the Merkle tree over the ledger's history.",
         schemas.LinksResponse,
         query=(("from", f"A certified height. {_NEEDED}"),),
         kinds=_BYTES_OR_JSON,
@@ -360,8 +363,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/evidence",
         _ALL_READERS,
-        "Get evidence against validators that signed conflicting statements. It can be "
-        "verified offline.",
+        "Get evidence against validators that signed conflicting consensus messages. The "
+        "evidence can be verified offline.",
         schemas.EvidenceResponse,
         query=(
             (
@@ -410,8 +413,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/metrics",
         METRICS_READERS,
-        "Get Prometheus metrics. The node can be configured to serve them without a token on "
-        "loopback.",
+        "Get Prometheus metrics. The node can be configured to serve the metrics without a token "
+        "on loopback.",
         None,
         kinds=("text/plain", "application/openmetrics-text"),
     ),

@@ -52,8 +52,8 @@ settle.
 
 
 class TransactionResult(_Model):
-    """The current result of a submitted transaction. `account`, `id` and `digest` are null if it
-    could not be decoded.
+    """The current result of a submitted transaction. `account`, `id` and `digest` are null if the
+    transaction could not be decoded.
     """
 
     body_id: Hex
@@ -76,16 +76,16 @@ class TransactionResult(_Model):
 
 
 class TransactionsResponse(_Model):
-    """One result per submitted transaction, in order. After a timeout, each result is the state
-    reached so far.
+    """One result per submitted transaction, in order. If the wait times out, each result shows the
+    state that its transaction has reached so far.
     """
 
     results: list[TransactionResult]
 
 
 class Batch(_Model):
-    """A batch of transactions that validators have stored. Each holder signed a digest of all their
-    body ids.
+    """A batch of transactions that validators have stored. Each validator in `holders` has signed a
+    digest of the hashes (body ids) of all transactions in the batch.
     """
 
     batch: Hex
@@ -94,8 +94,9 @@ class Batch(_Model):
 
 
 class ShortTransactionsResponse(TransactionsResponse):
-    """A compact submission response that lists each batch once. In the results, `holders` and
-    `siblings` are empty and `batch` identifies an entry of `batches`.
+    """A compact submission response that lists each batch once. In each entry of `results`, the
+    fields `holders` and `siblings` are empty. Their values are in the entry of `batches` that the
+    result's `batch` field identifies.
     """
 
     batches: list[Batch]
@@ -128,8 +129,8 @@ class IdsResponse(_Model):
 
 
 class TransactionResponse(_Model):
-    """The state of a transaction. All fields except `account`, `id` and `state` are null until it
-    is ordered.
+    """The state of a transaction. All fields except `account`, `id` and `state` are null until the
+    transaction is included in a block.
     """
 
     account: Hex
@@ -158,7 +159,8 @@ class Balance(_Model):
 
 class Headroom(_Model):
     """An account's remaining AML limits for one asset, as of the certified block time. An asset is
-    omitted unless both rules are set, and cannot be sent in that case.
+    listed only if it has both a per-payment limit and a 24-hour limit. The account cannot send an
+    asset that is not listed.
     """
 
     asset: str
@@ -225,8 +227,8 @@ class HandOverResponse(_Model):
 
 
 class ReadyForLevelResponse(_Model):
-    """A validator's signed statement that it supports a protocol level. `meaning` is the hash of
-    that level's definition.
+    """A validator's signed statement that it supports a protocol level. The field `meaning` is the
+    hash of the protocol level's definition.
     """
 
     member: int
@@ -239,7 +241,8 @@ class ReadyForLevelResponse(_Model):
 
 
 class BlockResponse(_Model):
-    """A certified block. `certificate` is null if a later block certifies it."""
+    """A certified block. `certificate` is null if the block has no quorum certificate of its own
+    and is certified through a later block."""
 
     height: int
     link: Hex
@@ -251,7 +254,7 @@ class BlockResponse(_Model):
 
 class ConsistencyResponse(_Model):
     """A proof that the history up to `from` is a prefix of the history up to `to` (RFC 6962,
-    section 2.1.2). Verify it as in RFC 9162, section 2.1.4.2.
+    section 2.1.2). Verify the proof as described in RFC 9162, section 2.1.4.2.
     """
 
     sizes: list[int]
@@ -277,7 +280,8 @@ class BackupResponse(_Model):
 
 
 class Member(_Model):
-    """A validator. `up` says whether it is connected, and is null for the responding node."""
+    """A validator. `up` says whether the responding node is connected to this validator, and is
+    null in that node's own entry."""
 
     id: int
     name: str
@@ -341,8 +345,8 @@ class EvidenceResponse(_Model):
 
 
 class AwaitedMember(_Model):
-    """A validator that the node is waiting for. `up` is null for the responding node, which is then
-    waiting for its own disk or host.
+    """A validator that the node is waiting for. `up` is null if the entry describes the responding
+    node itself, which means that the node is waiting for its own disk or host.
     """
 
     id: int
@@ -387,7 +391,8 @@ class WhyStalledResponse(_Model):
 
 
 class ReadyResponse(_Model):
-    """Whether the node is ready for requests. If it is not, `missing` lists the reasons."""
+    """Whether the node is ready for requests. If the node is not ready, `missing` lists the
+    reasons."""
 
     ready: bool
     missing: list[str]

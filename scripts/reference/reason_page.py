@@ -17,9 +17,9 @@ A server returns these codes when it does not accept a request. The request prod
 Verifiers use some of the same codes for invalid blocks and proofs. If a code is retryable, the same
 request may succeed later.
 
-The HTTP status applies when the code is the response to the whole request. `OVERSIZED` has status
-413 if the request body is too large or contains too many transactions. `BAD_REQUEST` can also have
-status 405, 408, 415 or 417."""
+The HTTP status in the table applies when a server refuses a whole request, rather than one
+transaction in it. `OVERSIZED` has status 413 if the request body is too large or contains too many
+transactions. `BAD_REQUEST` can also have status 405, 408, 415 or 417."""
 
 IN_RECEIPTS: Final = """\
 ## Reasons in receipts
@@ -30,8 +30,9 @@ receipt. A node can also return `UNKNOWN_ACCOUNT` and `WRONG_KEYS` before orderi
 OTHERS: Final = f"""\
 ## Server failures
 
-These two codes have no number. After either of them, a submitted transaction may or may not have
-been accepted. Send the same signed transaction again, or look it up by account and id.
+Unlike the other reason codes, `INTERNAL` and `UNAVAILABLE` have no number. After either error, a
+submitted transaction may or may not have been accepted. Send the same signed transaction again, or
+look it up by account and id.
 
 | Code | HTTP status | Meaning |
 |---|---|---|
@@ -40,8 +41,9 @@ been accepted. Send the same signed transaction again, or look it up by account 
 
 ## Codes from later releases
 
-Numbers from {FIRST_BY_NUMBER} are reserved for later releases. A verifier accepts a receipt with such a number.
-If the verifier does not know the number, it reports a code such as `REASON_{FIRST_BY_NUMBER}`."""
+Reason numbers of {FIRST_BY_NUMBER} and above are reserved for later releases. A receipt verifier
+accepts a receipt whose reason number is in this reserved range. If the verifier does not know the
+number, it reports a code such as `REASON_{FIRST_BY_NUMBER}`."""
 
 
 def generate() -> str:

@@ -23,8 +23,9 @@ from tallystick.services.iso import api as gateway_api
 Json = dict[str, Any]
 
 _CONVENTIONS: Final = """\
-A caller needs any one of a route's scopes. [Reason codes](reason-codes.md) explains the error
-codes. The server publishes the same information as OpenAPI 3.1 at `GET /openapi.json`."""
+The caller's access token needs at least one of the scopes that a route lists. The page
+[Reason codes](reason-codes.md) explains the error codes. The server also describes these routes in
+OpenAPI 3.1 format at `GET /openapi.json`."""
 _NODE: Final = """\
 This page lists every HTTP route of a node. See [Node API](node-api.md) for authentication, errors,
 limits and examples.
@@ -90,8 +91,8 @@ def _route(route: Route, operation: Json) -> Iterator[str]:
     yield f"### `{_heading(route)}`"
     yield wrap(escape(route.summary))
     facts = [
-        f"**Scopes:** {_scopes(route)}",
-        f"**Name in rate limits and metrics:** `{route.name}`",
+        f"**Token scopes:** {_scopes(route)}",
+        f"**Route name:** Rate limit settings and metric labels call this route `{route.name}`.",
     ]
     if route.request:
         facts.append(f"**Request body:** {_model_link(route.request.__name__)}")
@@ -120,8 +121,8 @@ def _scopes(route: Route) -> str:
     if route.scopes is None:
         return "none; the route does not require a token"
     scopes = codes(sorted(scope.value for scope in route.scopes))
-    payer = "; or `submit` together with `read:accounts`, for payments of the token's accounts"
-    return scopes + payer * route.for_payer
+    payer = ". A token with both `submit` and `read:accounts` can also read its accounts' payments."
+    return "any one of " * (len(route.scopes) > 1) + scopes + payer * route.for_payer
 
 
 def _model_link(name: str) -> str:

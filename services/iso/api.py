@@ -65,8 +65,9 @@ ROUTES: Final = (
         "POST",
         "/v1/iso20022",
         frozenset({Scope.GATEWAY}),
-        "Submit ISO 20022 messages. The response gives the status that is known after a few "
-        "seconds. Resending the same body returns the same status, or the final one.",
+        "Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the "
+        "status that it knows. Resending the same request body returns the same status, or the "
+        "final status if it is known by then.",
         None,
         kinds=(XML,),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),

@@ -83,15 +83,16 @@ class GovernanceMixin(SubmissionMixin):
             what: The path of a change file, or its content as a mapping.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
 
         Returns:
             The unsigned transaction and its description. Pass it to `change`.
 
         Raises:
             NotSent: The change is invalid on this network; the message gives the line and the
-                cause. The reason is NOT_AT_THIS_LEVEL below protocol level 2.
+                cause. If the network is below protocol level 2, the error has the reason
+                `NOT_AT_THIS_LEVEL`.
             BadFile: The change file cannot be read.
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
@@ -135,18 +136,19 @@ class GovernanceMixin(SubmissionMixin):
 
         Args:
             what: The path of a change file, its content as a mapping, or the result of
-                `plan_change`. A planned change keeps its own id and deadline.
+                `plan_change`. A change that comes from `plan_change` keeps the id and deadline that
+                it was planned with.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome, as for `pay`. `Rejected` with STALE means that a value was changed
-            concurrently and this change was not applied.
+            The outcome, as for `pay`. `Rejected` with the reason `STALE` means that another
+            transaction changed one of the same values first, and this change was not applied.
 
         Raises:
             BadFile: The change file cannot be read.
@@ -179,13 +181,14 @@ class GovernanceMixin(SubmissionMixin):
             ready: The validators' readiness signatures, as returned by `ready`.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            keep: Called with the signed transaction before it is sent. Store it: if validators roll
-                back to an older release before it is final, you may have to resend it.
+            keep: Called with the signed transaction before it is sent. Store the transaction,
+                because you may have to resend it if validators roll back to an older software
+                release before the upgrade is final.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final".

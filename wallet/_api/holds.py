@@ -73,8 +73,8 @@ class HoldsMixin(GovernanceMixin):
 
         Raises:
             OutcomeUnknown: The timeout expired, or the payer has reused the id for a newer payment.
-                An id can be reused days after its payment became final, and nodes then report only
-                the newer payment.
+                The ledger forgets a payment id some days after the payment became final. If the
+                payer then reuses the id, nodes report only the newer payment.
         """
         self._check_open()
         reference = payment if isinstance(payment, Reference) else payment.reference
@@ -122,8 +122,8 @@ class HoldsMixin(GovernanceMixin):
         """List the bank's payments that are held for manual review. If the access token is
         restricted to certain accounts, list only the payments of those accounts.
 
-        Each payment is verified against a node's receipt. The books service is trusted not to omit
-        any.
+        Each payment is verified against a node's receipt. The list itself comes from the books
+        service, and the wallet cannot detect a held payment that is missing from it.
 
         Returns:
             The held payments, oldest first.
@@ -196,14 +196,15 @@ class HoldsMixin(GovernanceMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the decision, not of the payment. `Settled` means that the decision was
-            recorded; `wait_for_outcome` returns the payment's outcome. `Rejected` with the reason
-            NOT_WAITING means that the payment is no longer held. The reasons NOT_PERMITTED,
-            OWN_PAYMENT and SECOND_PERSON mean that a different reviewer must make the decision.
+            The outcome of the reviewer's decision, which is a transaction of its own, not the
+            outcome of the held payment. `Settled` means that the decision was recorded;
+            `wait_for_outcome` returns the payment's outcome. `Rejected` with the reason NOT_WAITING
+            means that the payment is no longer held. The reasons NOT_PERMITTED, OWN_PAYMENT and
+            SECOND_PERSON mean that a different reviewer must make the decision.
 
         Raises:
-            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
-                block yet or was not sent with `may_wait`.
+            NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
+                block yet, or it was sent without `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -234,8 +235,8 @@ class HoldsMixin(GovernanceMixin):
             The outcome of the decision, as for `release`.
 
         Raises:
-            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
-                block yet or was not sent with `may_wait`.
+            NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
+                block yet, or it was sent without `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -267,8 +268,8 @@ class HoldsMixin(GovernanceMixin):
             was no longer held, for example because it had already been released or had expired.
 
         Raises:
-            NotSent: An argument is invalid, or the payment cannot be held because it is not in a
-                block yet or was not sent with `may_wait`.
+            NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
+                block yet, or it was sent without `may_wait`.
             NotFound: The payment is unknown.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
@@ -293,12 +294,12 @@ class HoldsMixin(GovernanceMixin):
             deciders: The accounts that may review, in addition to the root account. They replace
                 the current reviewers.
             two_above: Per asset code, the amount above which a release requires dual approval. If
-                omitted, one reviewer always suffices. If given, payments in any asset that is not
-                listed always require two reviewers.
+                you omit `two_above`, one reviewer can release any payment. If you pass `two_above`,
+                payments in an asset that it does not list always require two reviewers.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -351,16 +352,18 @@ class HoldsMixin(GovernanceMixin):
             payment: The payment's digest, as 32 bytes or 64 hex digits.
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
-            basis: The hash of what the value is based on, such as a model.
+            basis: The hash of the source of the attested value, such as the fraud model that
+                produced a score.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. Defaults to 600, or the network's maximum if that is
-                lower.
+                been included in a block. The default validity is 600 seconds, or the network's
+                maximum validity if that is lower.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. The reason ID_TAKEN means that the service has
-            already made a different attestation about this payment, which remains in effect.
+            `Settled`, `Rejected` or `Expired`. The reason `ID_TAKEN` means that the attesting
+            service has already made a different attestation about this payment. The earlier
+            attestation remains in effect.
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.

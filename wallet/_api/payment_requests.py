@@ -76,8 +76,8 @@ class PaymentRequestsMixin(GovernanceMixin):
     ) -> PaymentRequest:
         """Create a payment request, which asks a customer to pay this wallet's account.
 
-        Send its text, `str(request)`, to the customer. Also store the text with your order, because
-        you need it to check or refund the payment.
+        Send the request's text, `str(request)`, to the customer. Also store the text with your
+        order, because you need it to check or refund the payment.
 
         The request is created locally and is not sent to the network. If the asset was added after
         the network was created, call `learn_assets` first. `BlockingWallet` does that
@@ -87,13 +87,13 @@ class PaymentRequestsMixin(GovernanceMixin):
             amount: The amount, or None to let the payer choose.
             asset: The asset code.
             reference: Your own reference, such as an order number. Anyone who has the request's
-                text can read it, but it is not stored on the ledger.
-            until: When the request expires. It cannot be paid after that. Defaults to 30 days from
-                now, or to the expiry of the payee credential (`badge`) if that is earlier.
+                text can read the reference, but the reference is not stored on the ledger.
+            until: When the request expires. An expired request cannot be paid. Defaults to 30 days
+                from now, or to the expiry of the payee credential (`badge`) if that is earlier.
             several: Whether the request may be paid more than once, like a donation.
             badge: The payee credential: your bank's signed statement that you own this account (see
-                `sign_badge`). A bank that requests payment to its own root account can omit it,
-                provided that the account requires only one signature.
+                `sign_badge`). A bank that requests payment to its own root account can omit
+                `badge`, provided that the account requires only one signature.
 
         Returns:
             The payment request.
@@ -186,7 +186,8 @@ class PaymentRequestsMixin(GovernanceMixin):
     ) -> PaymentRequest:
         """Parse a payment request and verify its payee credential against the bank's current keys.
 
-        The keys must be confirmed by f+1 validators. This method does not pay the request.
+        The wallet accepts the bank's keys only if f+1 validators report them, where f is the number
+        of faulty validators that the network tolerates. This method does not pay the request.
 
         Args:
             request: The payment request, or its text.
@@ -233,14 +234,14 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         Args:
             request: The payment request, or its text.
-            amount: The amount to pay. Required if the request does not specify one.
-            id: The idempotency key. It is allowed only for a request that may be paid several
-                times, such as a donation. Every call makes a new payment for such a request, unless
-                it repeats the id of an earlier call.
+            amount: The amount to pay. Required if the request does not specify an amount.
+            id: The idempotency key. You may pass `id` only for a request that can be paid several
+                times, such as a donation. If a request can be paid several times, every call makes
+                a new payment unless the call repeats the `id` of an earlier call.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            may_wait: Allow a hold for manual review, as in `pay`. The hold ends when the request
-                expires, at the latest.
+            may_wait: Allow a hold for manual review, as in `pay`. A hold for manual review never
+                lasts beyond the payment request's expiry.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
@@ -279,20 +280,24 @@ class PaymentRequestsMixin(GovernanceMixin):
         """Refund a received payment in full or in part.
 
         The total refunded never exceeds the payment, even with concurrent refunds. The original
-        payer and amount are read from the payment's receipt. If the token cannot read receipts
-        (protocol level 1), the books service is trusted instead.
+        payer and amount are read from the payment's receipt. If the access token cannot read
+        receipts, which can happen at protocol level 1, the wallet takes the payer and amount from
+        the books service without proof.
 
         Args:
             payment: The received payment's history entry, or its ledger position (`Entry.place`).
-            amount: The amount to refund. Defaults to the remainder; if nothing remains, the call
-                returns the last refund with `settled_before` set.
+            amount: The amount to refund. Defaults to the amount that has not been refunded yet. If
+                the payment is already fully refunded, the call returns the last refund with
+                `settled_before` set.
             name: Your idempotency key for this refund, such as "line-1". A payment gets at most one
-                refund per name, including the default empty name. A hash of the name is stored on
-                the ledger. If the payment was not made for a payment request, validators could
-                guess the name from that hash, so keep sensitive data out of it.
-            request: The payment request that the original payment paid, if any. It is required if
-                you give a `name`, because the request's secret keeps the name from being guessed.
-                You can omit it if you have registered the request with `expect`.
+                refund for each value of `name`, including the default empty string. A hash of
+                `name` is stored on the ledger. Keep sensitive data out of `name`: unless the
+                original payment paid a payment request, validators could guess `name` from its
+                hash.
+            request: The payment request that the original payment paid, if any. If there was a
+                request and you pass `name`, you must also pass `request`, because a secret in the
+                request keeps validators from guessing `name`. You can omit `request` if you have
+                registered the payment request with `Wallet.expect`.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             may_wait: If True, a refund that an AML rule would reject can be held for manual review
@@ -305,7 +310,8 @@ class PaymentRequestsMixin(GovernanceMixin):
             RefundTooLarge: The amount exceeds the refundable amount.
             NotSent: An argument is invalid, or `name` was already used for a different amount
                 (ID_TAKEN).
-            NotFound: The account has no entry at that position.
+            NotFound: The account's history has no entry at the ledger position that `payment`
+                gives.
             Untrusted: The books service reported a payment that no receipt proves.
             Held: The same refund is already held for manual review, and `may_wait` is False.
             NotAccepted: The validators refused the transaction before ordering it.
@@ -343,7 +349,7 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The request belongs to another account or network.
-            NotAccepted: With NOT_READY, if the books service lags behind the ledger. Retry later.
+            NotAccepted: The books service lags behind the ledger (reason `NOT_READY`). Retry later.
             Unreachable: The books service or too many nodes do not respond.
             Untrusted: The books service listed a payment that its receipt does not prove.
         """
@@ -380,18 +386,18 @@ class PaymentRequestsMixin(GovernanceMixin):
         Args:
             account: The customer's account.
             name: The account holder's name, as payers will see it.
-            until: When the credential expires. Defaults to one year from now.
+            until: When the credential expires. By default the credential expires one year from now.
             add_to: A partly signed credential to add this signature to, if the bank's root account
-                requires several signatures. The result keeps that credential's expiry, and `until`
-                is ignored.
+                requires several signatures. If you pass `add_to`, the result keeps the expiry of
+                the partly signed credential, and `until` is ignored.
 
         Returns:
             The signed credential.
 
         Raises:
             NotSent: An argument is invalid, or does not match `add_to`.
-            BadFile: The wallet cannot sign for a bank. It must use a bank's root account, or a key
-                that the genesis document lists for a bank.
+            BadFile: The wallet cannot sign for a bank. The wallet must use a bank's root account,
+                or a key that the genesis document lists for a bank.
         """
         before = Badge.read(add_to) if isinstance(add_to, str) else add_to
         with refusing():

@@ -72,15 +72,16 @@ class QueriesMixin:
     ) -> Balance:
         """Return an account's proven balances.
 
-        The balances are those at the time `Balance.time_ms`. They reflect the payments that this
-        wallet has made, unless every responding node is still behind the blocks that contain them.
+        The balances are those at the time `Balance.time_ms`. The balances include this wallet's own
+        payments, unless none of the responding nodes has reached the blocks of those payments yet.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
             confirmed: Have the node check with a quorum that it is up to date, so that the result
-                includes everything that was final when the call started. Under PBFT, the check
-                tolerates f faulty validators. However, the wallet cannot verify that the queried
-                node performed it.
+                includes everything that was final when the call started. Under PBFT, this check is
+                reliable with up to f faulty validators, the number that the network tolerates.
+                However, the wallet cannot verify that the queried node really checked with a
+                quorum.
 
         Returns:
             The balances, with the account's keys and tier.
@@ -88,7 +89,8 @@ class QueriesMixin:
         Raises:
             NotSent: `account` is malformed.
             NotFound: No node knows the account.
-            NotAccepted: With NOT_CONFIRMED, if `confirmed` is set and no node reaches a quorum.
+            NotAccepted: `confirmed` is set and no node can reach a quorum of validators (reason
+                `NOT_CONFIRMED`).
             Denied: The token is invalid or may not read this data.
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
@@ -138,8 +140,8 @@ class QueriesMixin:
         resulting balance.
 
         The result includes all payments that this wallet has made. Entries are verified only if you
-        pass `receipts=True`. Do that whenever you act on the result, for example by shipping goods
-        or repeating a payment.
+        pass `receipts=True`. Pass `receipts=True` whenever you act on the result, for example by
+        shipping goods or repeating a payment.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -149,9 +151,9 @@ class QueriesMixin:
             after: A paging cursor: return only entries after this `Entry.place`.
             asset: Return only entries in this asset.
             counterparty: Return only payments with this account, or with the bank of this name.
-            since: The start of the period, as a date such as "2026-12-24" or a time. A date is in
-                the network's time zone.
-            until: The end of the period, in the same form.
+            since: The start of the period, as a date such as "2026-12-24" or a time. A date without
+                a time is interpreted in the network's time zone.
+            until: The end of the period, as a date or a time.
             status: Return only entries with this status, such as "settled", "rejected" or
                 "expired".
             id: Return only payments with this idempotency key.
@@ -252,8 +254,9 @@ class QueriesMixin:
             account: The account to query. Defaults to the wallet's account.
 
         Returns:
-            The verified statement. It starts and ends at blocks for which the books service has
-            saved a proof of the account's state, so it may cover more than the requested period.
+            The verified statement. The statement starts and ends at blocks for which the books
+            service has saved a proof of the account's state, so it may cover more than the
+            requested period.
 
         Raises:
             NotFound: The books service has no account proofs for the period. See `keep_proofs`.
@@ -275,7 +278,7 @@ class QueriesMixin:
         Args:
             account: The account. Defaults to the wallet's account.
             period: A past period, such as "2026-11", for which to generate proofs as well. Until
-                they are ready, `proven_statement` raises `NotFound`.
+                the proofs for that period are ready, `proven_statement` raises `NotFound`.
 
         Raises:
             NotFound: Proofs for `period` cannot be generated.
@@ -306,10 +309,12 @@ class QueriesMixin:
         `Timeouts.unreachable_s`, and resumes from the same position if you iterate again.
 
         To process each payment exactly once, save its ledger position (`place`) in the same
-        database transaction that processes the payment. If you start with `after=None`, store
-        `payments.place` immediately; otherwise a restart before the first payment would start from
-        a later position. The stream skips reserved funds that return to the account when a hold
-        ends. It also skips entries that this SDK release cannot decode.
+        database transaction that processes the payment. If you start with `after=None`, store the
+        stream's starting position (`payments.place`) immediately. Without that stored position, an
+        application that restarts before the first payment would resume from a later point in the
+        ledger. When a hold on one of the account's own payments ends and the reserved funds return,
+        the stream does not report those funds as an incoming payment. The stream also skips history
+        entries that this SDK release cannot decode.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -321,8 +326,8 @@ class QueriesMixin:
                 such a token cannot read receipts.
 
         Returns:
-            An asynchronous iterator and context manager. The errors below are raised when it is
-            used.
+            An asynchronous iterator and context manager. The errors below are raised when you use
+            the returned stream, not by this call.
 
         Raises:
             Untrusted: A payment does not match its receipt.
@@ -367,8 +372,8 @@ class QueriesMixin:
         """Return the network's protocol level and the highest level that each node supports.
 
         Returns:
-            The network's level and each node's highest supported level. Use them to see which
-            validators need a software update before the next protocol upgrade.
+            The network's level and each node's highest supported level. Compare these levels to see
+            which validators need a software update before the next protocol upgrade.
 
         Raises:
             Denied: The token is invalid or may not read this data.
@@ -380,14 +385,15 @@ class QueriesMixin:
 
     async def ready(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
         """Collect a signed statement from each validator that its software supports a protocol
-        level. A protocol upgrade requires these statements.
+        level. A protocol upgrade requires these signed statements of readiness.
 
         The wallet's token must have the scope `operate` or belong to the network's governor;
-        otherwise nodes refuse to sign. A signature is valid for at most one hour.
+        otherwise nodes refuse to sign. A validator's readiness signature is valid for at most one
+        hour.
 
         Args:
             level: The protocol level to upgrade to.
-            given: Signatures that were collected elsewhere.
+            given: Validators' readiness signatures that you have already collected in another way.
 
         Returns:
             The valid signatures, and the reason for each missing one. Pass it to `raise_level`.

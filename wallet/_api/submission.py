@@ -159,9 +159,10 @@ class SubmissionMixin(QueriesMixin):
             The transaction's final outcome, or that of the earlier payment.
 
         Raises:
-            NotSent: The id belongs to a different payment that is too old for the ledger to
-                remember. Nothing was sent.
-            Archived: The id was used before, but its receipt is unavailable. Do not pay again.
+            NotSent: The id was already used for a different payment, so long ago that the ledger
+                itself would no longer reject the reuse. Nothing was sent.
+            Archived: The id was used by an earlier transaction, but that transaction's receipt is
+                unavailable. Do not pay again.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
             Denied: The token is invalid or does not permit the transaction.
@@ -183,7 +184,8 @@ class SubmissionMixin(QueriesMixin):
         was used before.
 
         Use this only if the id is unused, or was used so recently that the ledger still rejects
-        duplicates (two days by default). Otherwise the payment could be made twice.
+        duplicates (two days by default). Reusing an id that the ledger has forgotten could make the
+        same payment twice.
 
         Args:
             transaction: The unsigned transaction.
@@ -283,15 +285,16 @@ class SubmissionMixin(QueriesMixin):
         Applications rarely need this method, because `resolve` calls it automatically.
 
         Args:
-            reference: The rejected transaction's identifiers. They must include `body_id`, the hash
-                of its signed bytes.
+            reference: The rejected transaction's identifiers. The reference must include `body_id`,
+                the hash of the signed transaction.
 
         Returns:
-            If the other transaction was an earlier attempt at the same payment, that attempt's
-            outcome. Otherwise this transaction's own `Rejected` outcome.
+            The outcome of the transaction that first used the id, if that transaction was an
+            earlier attempt at the same payment. If the id was used for something else, the call
+            returns the `Rejected` outcome of the transaction in `reference`.
 
         Raises:
-            NotFound: No node has a receipt for these signed bytes.
+            NotFound: No node has a receipt for the signed transaction that `reference` identifies.
             OutcomeUnknown: The transaction that used the id is held for manual review or cannot be
                 retrieved.
             Denied: The token is invalid or may not read this data.
@@ -309,11 +312,13 @@ class SubmissionMixin(QueriesMixin):
         `pay` does this automatically.
 
         Args:
-            transaction: The transaction that was sent. Its deadline is ignored in the comparison.
+            transaction: The transaction that was sent. The deadline is ignored when this
+                transaction is compared with the earlier payment.
             outcome: That transaction's outcome.
 
         Returns:
-            The earlier payment's outcome if it is the same payment, otherwise `outcome`.
+            The earlier payment's outcome if `transaction` only repeated that payment. In every
+            other case, the `outcome` argument is returned unchanged.
 
         Raises:
             OutcomeUnknown: The transaction that used the id is held for manual review or cannot be

@@ -120,7 +120,7 @@ def show(
     confirmed: Confirmed = False,
     json: Json = False,
 ) -> None:
-    """Show an account's keys, tier, balances and headroom.
+    """Show an account's keys, tier and balances, and how much it can still send.
 
     The data is verified against the genesis file.
     """
@@ -174,7 +174,7 @@ def issue(
     *,
     sender: Sending,
 ) -> None:
-    """Issue new units of an asset. Only the asset's issuer can do this."""
+    """Issue new units of an asset. Only the asset's issuer can issue new units."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.issue(creditor, amount, asset, id=sender.id, timeout_s=sender.timeout_s)

@@ -47,8 +47,10 @@ def verify(
 ) -> None:
     """Verify that a quorum signed a checkpoint, and show its height and block hash.
 
-    A checkpoint document includes the proof of any validator set changes. A signed note has no
-    block hash or epoch, so if the validator set has changed, also pass the document with --by.
+    A checkpoint document includes the proof of any validator set changes. A checkpoint in text
+    format (a signed note) contains no block hash and does not identify the validator set. To verify
+    a signed note after the validator set has changed, also pass a checkpoint document (JSON) with
+    `--by`.
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
@@ -107,8 +109,8 @@ def audit(
 ) -> None:
     """Audit an exported ledger history from an untrusted source.
 
-    Verifies the quorum's checkpoint, the inclusion of one block hash and, with --since, that
-    earlier history was not rewritten.
+    Verifies that a quorum of validators signed the checkpoint, and that the history includes one
+    block hash. With `--since`, also verifies that earlier history was not rewritten.
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """

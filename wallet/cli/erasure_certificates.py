@@ -30,9 +30,9 @@ def certify(
 ) -> None:
     """Record an erasure certificate's SHA-256 hash on the ledger.
 
-    This proves that the certificate was not backdated or altered. No money moves: the command
-    replaces the keys of the bank's account with the same keys, and uses the hash as the
-    transaction's id and payload_root.
+    The hash on the ledger proves that the erasure certificate was not backdated or altered. No
+    money moves. The command sends a key replacement that leaves the keys of the bank's account
+    unchanged, with the certificate's hash as the transaction's `id` and `payload_root`.
     """
     with reporting_errors(json):
         digest = sha256(certificate.read_bytes()).digest()

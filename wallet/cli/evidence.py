@@ -29,7 +29,8 @@ def verify(
 ) -> None:
     """Verify evidence of double-signing, using only the genesis file.
 
-    Works for any epoch, because the evidence file includes the validator set changes since genesis.
+    Works even if the validator set has changed, because the evidence file includes the validator
+    set changes since genesis.
 
     Exit codes: 0 if the evidence is valid, 1 if it is not.
     """

@@ -48,8 +48,8 @@ def change(
     """Change AML limits, account tiers, assets or roles.
 
     Shows what would change, and for whom, before signing. The account that holds the relevant role
-    must sign. If it requires several signatures, pass --approvals FILE and have each signer run
-    `approval sign FILE`.
+    must sign. If that account requires several signatures, pass `--approvals FILE` and have each
+    signer run `approval sign FILE`.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":

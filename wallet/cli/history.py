@@ -76,8 +76,8 @@ def history(
 ) -> None:
     """List an account's payments, newest first.
 
-    Shows the balance after each payment, and the reason if a payment did not settle. Amounts in
-    parentheses were not transferred.
+    Shows the balance after each payment, and the reason if a payment did not settle. An amount in
+    parentheses belongs to a payment that moved no money.
     """
 
     async def call(wallet: "Wallet") -> "list[Entry]":

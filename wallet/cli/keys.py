@@ -54,7 +54,7 @@ def list_(
 ) -> None:
     """List the key files in a directory.
 
-    No password is needed. Shows addresses, but not public keys.
+    No password is needed. Shows the Ethereum address of each key, but not its public key.
     """
     with reporting_errors(json):
         rows = []

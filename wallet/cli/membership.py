@@ -45,7 +45,8 @@ def activate_spare(
     *,
     sender: Sending,
 ) -> None:
-    """Replace your bank's validator with its spare id.
+    """Replace your bank's validator with a new node that uses the spare validator id reserved for
+    your bank.
 
     Your bank's root account signs. No approval from other banks is needed.
     """
@@ -92,7 +93,8 @@ def change(
     *,
     sender: Sending,
 ) -> None:
-    """Change the validator set for the next epoch.
+    """Change the validator set. The change starts a new epoch (a period with a fixed validator
+    set).
 
     The governor's root account must sign.
     """

@@ -189,8 +189,8 @@ def badge(
 ) -> None:
     """Sign a payee credential that certifies who owns an account.
 
-    A bank signs it, and the account holder uses it to create payment requests. Verify the name
-    first, because payers rely on it.
+    The bank signs the payee credential, and the account holder uses it to create payment requests.
+    Verify the account holder's name before you sign, because payers rely on that name.
     """
 
     async def call(wallet: "Wallet") -> "Badge":

@@ -65,8 +65,8 @@ ReadyFiles = Annotated[
 def show(reader: Reader, json: Json = False) -> None:
     """Show the protocol level and each node's release.
 
-    Also shows which nodes support the next level, and what it adds. Exits with 5 if no node
-    responds.
+    Also shows which nodes support the next protocol level, and which features that level adds.
+    Exits with 5 if no node responds.
     """
 
     async def call(wallet: "Wallet") -> "NetworkLevel":
@@ -141,11 +141,12 @@ def raise_(
     undone. If too few validators are ready for a level, the command lists the missing ones and
     exits with 1 without sending that upgrade.
 
-    With --latest, the command exits with 0 if there is nothing to do. Combined with --approvals, it
-    prepares only the next upgrade; run it again after that one has settled.
+    With `--latest`, the command exits with 0 if the network is already at the latest level. If you
+    combine `--latest` with `--approvals`, the command prepares only the upgrade to the next level.
+    Run the command again after that upgrade has settled.
 
-    Until its outcome is known, each signed upgrade is saved as raise-….json in the current
-    directory. See docs/operations/upgrade.md.
+    The command keeps each signed upgrade transaction in a file `raise-….json` in the current
+    directory until the transaction's outcome is known. See docs/operations/upgrade.md.
     """
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")

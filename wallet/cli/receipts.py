@@ -109,10 +109,11 @@ def absent(
 ) -> None:
     """Prove that a payment was never ordered and never can be.
 
-    The proof is available once the expiry window of the payment's deadline has closed. The
-    transaction is required because its deadline determines that window; absence from any other
-    window proves nothing. Its signatures are not required. Use `receipt verify` to check a proof
-    saved with `--out`.
+    The ledger groups transactions into time periods by their deadlines. The proof is available once
+    the period that contains the payment's deadline has ended. You must supply the original
+    transaction, because its deadline determines which period the proof must cover. The
+    transaction's signatures are not required. Use `receipt verify` to check a proof saved with
+    `--out`.
 
     \b
     Exit codes:

@@ -40,7 +40,7 @@ def request_status(
 ) -> None:
     """Show the state of one of your payment requests.
 
-    Also shows how much of it can be refunded.
+    Also shows how much of the amount paid can still be refunded.
 
     \b
       tallystick request-status order-1001.txt --as bank-b

@@ -50,8 +50,9 @@ class Signer(Protocol):
             transaction: The transaction that the digest belongs to, for display.
 
         Returns:
-            The 64-byte signature r‖s. A high s, which cloud key services return about half the
-            time, is allowed; the wallet normalizes it.
+            The 64-byte signature r‖s. The ECDSA value `s` may be in the upper half of its range, as
+            it is in about half of the signatures from cloud key services. The wallet normalizes
+            `s`.
         """
         ...
 

@@ -220,8 +220,9 @@ class Expired(Proven):
         reference: The transaction's identifiers.
         receipt: The verified receipt, or None if the deadline passed before the transaction was
             ordered.
-        evidence: Reports from f+1 nodes that the transaction was never ordered. They serve as the
-            evidence until the non-inclusion proof (`absence`) is available.
+        evidence: Reports that the transaction was never ordered, from enough nodes (f+1) that at
+            least one is honest. These node reports are the only evidence of expiry until the proof
+            that the transaction is in no block (`absence`) is available.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
@@ -279,8 +280,8 @@ class Received(Told):
 
 @dataclass(frozen=True, slots=True)
 class Accepted(Told):
-    """Non-final outcome: f+1 validators have signed that they stored the transaction durably. The
-    signatures have been verified.
+    """Non-final outcome: enough validators (f+1) to include an honest one have signed that they
+    stored the transaction durably. The signatures have been verified.
 
     Attributes:
         reference: The transaction's identifiers.
@@ -316,8 +317,8 @@ class Interim(Proven):
 
     Attributes:
         reference: The transaction's identifiers.
-        receipt: The verified receipt. It shows the payment's state at that block and does not
-            indicate the final outcome.
+        receipt: The verified receipt. The receipt shows the payment's state as of one block, not
+            its final outcome.
         state: "queued" while waiting for funds, or "held" while waiting for review.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.

@@ -199,8 +199,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """Render the request as a QR code in SVG format.
 
         Args:
-            books: Base URL of the books service. If given, the code links to its payment page, for
-                customers without an app.
+            books: Base URL of the books service. If you pass `books`, the QR code links to that
+                service's payment page, for customers without an app.
 
         Returns:
             An SVG element for embedding in a web page.
@@ -213,7 +213,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """Render the request as a QR code in PNG format, for print and email.
 
         Args:
-            books: Base URL of the books service. If given, the code links to its payment page.
+            books: Base URL of the books service. If you pass `books`, the QR code links to that
+                service's payment page.
 
         Returns:
             The contents of the PNG file.
@@ -232,7 +233,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
                 can be paid more than once.
 
         Returns:
-            The id, which is the same in every process and on every machine.
+            The payment id, which is the same in every process and on every machine.
         """
         return PaymentId(_ATTEMPT.hash(_encode((self.commitment, payer, named, number))))
 
@@ -241,7 +242,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
         Args:
             payment: An entry from the payee's history.
-            paid_by: Position of the payment that already paid this request, if known.
+            paid_by: Ledger position (`Entry.place`) of the payment that already paid this request,
+                if known.
 
         Returns:
             `RequestVerdict.PAID`, or the reason why the payment does not fulfil the request.

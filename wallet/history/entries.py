@@ -228,7 +228,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Totals:
-    """A statement's totals for one asset: opening + came_in - went_out = closing."""
+    """A statement's totals for one asset: `opening + came_in - went_out = closing`."""
 
     asset: str
     opening: Decimal

@@ -80,7 +80,8 @@ class WrongPayee(Struct, frozen=True):
 
 
 class AddedPayees(Struct, frozen=True):
-    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
+    """The result of adding payees. If any payee is invalid, the field `wrong` lists it and the
+    directory is unchanged."""
 
     added: int
     known: int
@@ -133,7 +134,8 @@ class Payees:
         """Search the payee directory.
 
         Args:
-            texts: The search terms. Each is a name, an IBAN, or a bank and an account number.
+            texts: The search terms. Each search term is a name, an IBAN, or a bank and an account
+                number.
 
         Returns:
             The matches for each search term.

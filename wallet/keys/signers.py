@@ -87,10 +87,12 @@ class LocalSigner:
 
         Args:
             digest: The 32-byte EIP-712 digest.
-            transaction: Ignored. Other signers can use it to display what they sign.
+            transaction: Ignored. Other `Signer` implementations can use the transaction to display
+                what they sign.
 
         Returns:
-            The 64-byte signature r‖s, with low s.
+            The 64-byte ECDSA signature: `r` followed by `s`, with `s` in the lower half of its
+            range.
         """
         return bytes(self._secret.sign_recoverable(digest, hasher=None)[:64])
 

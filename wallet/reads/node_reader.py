@@ -70,8 +70,8 @@ class Holdings(dict[str, T]):
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """An account's proven balances and keys as of one certified block. The data is only as recent
-    as `time_ms`.
+    """An account's proven balances and keys as of one certified block. The balances and keys do not
+    reflect anything that happened after `time_ms`.
 
     Attributes:
         account: The account id.

@@ -76,10 +76,11 @@ class NetworkLevel:
         """Return how many validator failures the network would tolerate if it upgraded now.
 
         Args:
-            level: The protocol level to upgrade to. Validators that do not support it would halt.
+            level: The protocol level to upgrade to. Validators that do not support this level would
+                halt after the upgrade.
 
         Returns:
-            The number of supporting validators in excess of a quorum.
+            The number of validators that support the level, minus the size of a quorum.
         """
         return max(0, len(self.knowing(level)) - self.quorum)
 

@@ -34,7 +34,8 @@ _FIELDS: Final = frozenset(
 
 
 class AppToken:
-    """An OAuth 2.0 access token that renews itself. Pass it to a wallet as `token`."""
+    """An OAuth 2.0 access token that renews itself. Pass an `AppToken` as the `token` argument of a
+    wallet."""
 
     def __init__(
         self,
@@ -52,7 +53,8 @@ class AppToken:
         Args:
             issuer: The identity provider's URL, exactly as it appears in its tokens.
             client: The application's client id.
-            secret: The client secret. Leave it empty to authenticate by certificate.
+            secret: The client secret. Leave `secret` empty to authenticate with a client
+                certificate.
             authority: A PEM file of certificate authorities to trust for the provider's TLS
                 certificate. Defaults to the system's trust store.
             certificate: The paths of a client certificate and its key, for a provider that binds

@@ -63,8 +63,8 @@ TRY_AGAIN_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """The SDK's timeouts and retry delays, in seconds. Pass an instance to a wallet as
-    `patience`.
+    """The SDK's timeouts and retry delays, in seconds. Pass a `Timeouts` instance as the `patience`
+    argument of a wallet.
     """
 
     connect_s: float = 2.0

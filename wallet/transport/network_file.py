@@ -62,8 +62,8 @@ class EndpointEntry(Struct, frozen=True):
 
 
 class Balancer(EndpointEntry, frozen=True, kw_only=True):
-    """A load balancer in front of several servers. A response must come from one of their TLS
-    keys.
+    """A load balancer in front of several servers. The wallet accepts a response only if the
+    connection uses the TLS key of one of the servers behind the load balancer.
     """
 
     behind: tuple[EndpointEntry, ...]

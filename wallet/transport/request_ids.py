@@ -30,14 +30,15 @@ def request_id(named: str = "") -> Iterator[str]:
     """Set the request id for all wallet requests inside a `with` block.
 
     Args:
-        named: The id to use. Defaults to the id of an enclosing block, or else a random one.
+        named: The id to use. Defaults to the id of an enclosing `with request_id()` block, or to a
+            random id if there is none.
 
     Returns:
         A context manager that yields the id.
 
     Raises:
-        ValueError: The id is not 1 to 64 letters, digits, dots, hyphens or underscores. Nodes would
-            replace such an id.
+        ValueError: The id is not 1 to 64 letters, digits, dots, hyphens or underscores. A node
+            would discard an invalid request id and generate its own.
     """
     if named and not _USABLE.fullmatch(named):
         raise ValueError(

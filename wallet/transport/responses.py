@@ -110,8 +110,8 @@ class TransactionAnswer(Struct, frozen=True):
 class MemberSaid(Struct, frozen=True):
     """One entry in a node's report of the current validator set.
 
-    `up` is whether the reporting node is connected to this validator. It is None in the node's own
-    entry.
+    `up` is whether the reporting node is connected to this validator. `up` is None in the entry for
+    the reporting node itself.
     """
 
     id: int

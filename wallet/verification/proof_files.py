@@ -77,7 +77,7 @@ def verify_receipt(
         receipt: The receipt to verify.
         genesis: The network's genesis document.
         payee: The expected payee, as 20 bytes or 40 hex digits.
-        payer: The expected payer, in the same form.
+        payer: The expected payer, as 20 bytes or 40 hex digits.
         amount: The expected amount, as text such as "12.50" or as a `Decimal`.
         asset: The expected asset code.
         reference: The expected payment id, as text or 32 bytes.

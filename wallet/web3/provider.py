@@ -74,8 +74,8 @@ class Provider(JSONBaseProvider):
 
         Args:
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
-            signer: An eth-account account, a private key or a `Signer`. Without one the provider is
-                read-only.
+            signer: An eth-account account, a private key or a `Signer`. Without a signer the
+                provider is read-only.
             token: A bearer token, or an `AppToken`.
             account: The paying account, if the key controls several.
 
@@ -130,7 +130,8 @@ class Provider(JSONBaseProvider):
         return cast("list[RPCResponse]", self._run(answers()))
 
     def close(self) -> None:
-        """Close all connections. This also happens automatically when the program exits."""
+        """Close all connections. The connections are also closed automatically when the program
+        exits."""
         with self._starting:
             loop, self._loop = self._loop, None
         if loop is not None:
@@ -175,8 +176,8 @@ class AsyncProvider(AsyncJSONBaseProvider):
 
         Args:
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
-            signer: An eth-account account, a private key or a `Signer`. Without one the provider is
-                read-only.
+            signer: An eth-account account, a private key or a `Signer`. Without a signer the
+                provider is read-only.
             token: A bearer token, or an `AppToken`.
             account: The paying account, if the key controls several.
 

@@ -234,7 +234,8 @@ class NewRole(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 class Change(Envelope, frozen=True, tag=8):
     """A transaction that atomically changes AML limits, account tiers, assets and roles.
 
-    The sender must hold the required roles. An empty change is a heartbeat from the governor.
+    The sender must hold the required roles. A `Change` that changes nothing serves as a heartbeat
+    from the network's governor.
     """
 
     limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]

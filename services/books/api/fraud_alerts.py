@@ -45,7 +45,8 @@ class Verdict(Model):
 
 
 class Notice(Model):
-    """A fraud alert: the model's assessment of a payment, and any dispositions."""
+    """A fraud alert: the model's assessment of a payment, and any officers' decisions on whether it
+    was fraud."""
 
     payment: Payment
     ended: Payment | None
@@ -75,7 +76,8 @@ class OneNotice(Notice):
 
 
 class Scoring(Model):
-    """Status of the fraud service. Alerts may be missing while it is not reporting or is behind."""
+    """Status of the fraud service. Fraud alerts may be missing while the fraud service is not
+    reporting or lags behind the ledger."""
 
     height: int
     """All payments up to this block have been scored."""
@@ -142,8 +144,8 @@ FRAUD_ALERT_ROUTES: Final = (
         "GET",
         "/v1/notices/{place}",
         _HOUSES,
-        "Get the fraud alert for the payment at a position. A held payment has one even if "
-        "its score is low.",
+        "Get the fraud alert for the payment at a ledger position. A payment that is held for "
+        "review has a fraud alert even if its score is low.",
         OneNotice,
         query=(_LEAST,),
         refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
@@ -153,7 +155,7 @@ FRAUD_ALERT_ROUTES: Final = (
         "PUT",
         "/v1/notices/{place}/verdict",
         frozenset({Scope.COMPLIANCE}),
-        "Record whether a flagged payment was fraud. The previous disposition stays in the "
+        "Record whether a flagged payment was fraud. Any previous decision stays in the fraud "
         "alert's history. Also requires read:own or read:all.",
         Verdict,
         request=NewVerdict,

@@ -61,7 +61,8 @@ class WrongPayee(Model):
 
 
 class AddedPayees(Model):
-    """The result of adding payees. If `wrong` is not empty, nothing was changed."""
+    """The result of adding payees. If any payee is invalid, the field `wrong` lists it and the
+    directory is unchanged."""
 
     added: int
     known: int
@@ -98,7 +99,7 @@ class WantedPayees(Model):
 
 
 class MeantPayees(Model):
-    """The payees that match one search text. If there are several, the user must choose."""
+    """The payees that match one search text. If several payees match, the user must choose one."""
 
     payees: list[Payee]
     fault: str
@@ -147,8 +148,9 @@ PAYEES_ROUTES: Final = (
         "POST",
         "/v1/payees",
         _OWN,
-        "Add payees to your bank's directory atomically. Also requires the scope submit, and "
-        "gateway if your bank runs an ISO 20022 gateway.",
+        "Add payees to your bank's directory atomically. The token must also have the scope "
+        "`submit`. If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as "
+        "well.",
         AddedPayees,
         request=NewPayees,
         refusals=_REFUSALS,
@@ -158,7 +160,8 @@ PAYEES_ROUTES: Final = (
         "DELETE",
         "/v1/payees/{payee}",
         _OWN,
-        "Remove a payee from your bank's directory. Also requires the scope submit, and gateway if your bank runs an ISO 20022 gateway.",
+        "Remove a payee from your bank's directory. The token must also have the scope `submit`. "
+        "If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.",
         Removed,
         refusals=_REFUSALS,
     ),

@@ -227,8 +227,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/statement/proven",
         _BANKS,
-        "Get a statement that can be verified offline. It contains two state records of the "
-        "account and every payment between them.",
+        "Get a statement that can be verified offline. The statement contains the account's "
+        "proven opening and closing state, and every payment in between.",
         None,
         query=(*_PERIOD, _MIN_HEIGHT_PARAMETER),
         refusals=(*ACCOUNT, RejectReason.OVERSIZED),
@@ -249,8 +249,8 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/receipts/{account}/{id}",
         READERS,
-        "Get the receipt for a payment of any age. It is the same file that a node returns "
-        "and can be verified offline.",
+        "Get the receipt for a payment of any age. The receipt is the same file that a node "
+        "returns, and it can be verified offline.",
         None,
         query=(_MIN_HEIGHT_PARAMETER,),
         refusals=ACCOUNT,
@@ -270,7 +270,7 @@ ROUTES: tuple[Route, ...] = (
         "GET",
         "/v1/accounts/{account}/stream",
         READERS,
-        "Stream an account's history as server-sent events, starting from any position.",
+        "Stream an account's history as server-sent events, starting from any ledger position.",
         schemas.Event,
         query=(_FROM, _RECEIPTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),

@@ -174,7 +174,7 @@ USER_DATA_ROUTES: tuple[Route, ...] = (
         "POST",
         "/v1/payments/{account}/{id}/notes",
         _HOUSES,
-        "Attach a note to a payment. Only your organization can see it.",
+        "Attach a note to a payment. Only your organization can see the note.",
         Note,
         request=NewNote,
         refusals=_BODY,
