@@ -21,7 +21,7 @@ from tallystick.network.proofs.equivocation import (
     EVIDENCE,
     Evidence,
     Kind,
-    Said,
+    SignedMessage,
     block_statement,
     signed_bytes,
     sorted_pair,
@@ -207,7 +207,11 @@ def signed_vectors(network: Network, link: Link, parent: Link) -> dict[str, Any]
 
 
 def evidence_pair(
-    network: Network, epoch: int, signer: int, place: tuple[Kind, View, Height], *said: Said
+    network: Network,
+    epoch: int,
+    signer: int,
+    place: tuple[Kind, View, Height],
+    *said: SignedMessage,
 ) -> Evidence:
     """Return equivocation evidence: two conflicting statements signed by one validator for the same
     position.

@@ -13,7 +13,7 @@ from tallystick.network.proofs.equivocation import (
     VERSION,
     Evidence,
     Kind,
-    Said,
+    SignedMessage,
     check_evidence,
     sorted_pair,
 )
@@ -46,7 +46,7 @@ class EquivocationDetector:
         kind: Kind,
         view: View,
         height: Height,
-        pair: tuple[Said, Said],
+        pair: tuple[SignedMessage, SignedMessage],
     ) -> bytes | None:
         """Compare two messages that one validator signed for the same view and height, and return
         encoded evidence if they prove equivocation.

@@ -23,7 +23,12 @@ from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.engine_api import Anomaly, Crypto, Effect, Setup
 from tallystick.consensus.message_fields import EpochField, HeightField, RoundField, ViewField
 from tallystick.consensus.stall_status import Phase, missing, some_of
-from tallystick.network.proofs.equivocation import Kind, Said, block_statement, statement_bytes
+from tallystick.network.proofs.equivocation import (
+    Kind,
+    SignedMessage,
+    block_statement,
+    statement_bytes,
+)
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import NodeId
@@ -44,7 +49,7 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     view: ViewField
     height: HeightField
     """0 for view changes and new views."""
-    said: Said
+    said: SignedMessage
 
 
 class SignedStatementsRequest(

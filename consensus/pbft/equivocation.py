@@ -25,7 +25,7 @@ from tallystick.consensus.pbft.messages import (
 from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
-    Said,
+    SignedMessage,
     block_statement,
     new_view_statement,
     view_change_statement,
@@ -43,7 +43,7 @@ def _accuse(
     kind: Kind,
     view: View,
     height: Height,
-    pair: tuple[Said, Said],
+    pair: tuple[SignedMessage, SignedMessage],
 ) -> bool:
     """Compare two messages that one validator signed for the same view and height, and report the
     evidence if they prove equivocation.
@@ -99,7 +99,7 @@ def report_double_view_change(state: PbftState, change: ViewChange) -> None:
     _accuse(state, change.signer, Kind.VIEW_CHANGE, change.view, Height(0), (_shown(known), _shown(change)))  # fmt: skip
 
 
-def _shown(change: ViewChange) -> Said:
+def _shown(change: ViewChange) -> SignedMessage:
     """Convert a view change to the statement format used in evidence."""
     held = change.certificate
     if held is None:

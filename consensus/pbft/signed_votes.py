@@ -19,7 +19,7 @@ from tallystick.consensus.pbft.messages import NewView, Proposal, ViewChange, Vo
 from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
-    Said,
+    SignedMessage,
     block_statement,
     new_view_statement,
     view_change_statement,
@@ -105,7 +105,7 @@ def _news(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Heig
 
 
 def _keep(
-    state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height, said: Said
+    state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height, said: SignedMessage
 ) -> None:
     state.heard_of[signer][kind] = Statement(kind, view, height, said)
 

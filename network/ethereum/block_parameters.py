@@ -6,7 +6,7 @@ from typing import Any, Final
 from tallystick.network.ethereum.erc20 import TRANSFER, Assets
 from tallystick.network.ethereum.errors import REFUSED, TOO_MUCH, RpcError, bad_params
 from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
-from tallystick.network.ethereum.ledger_port import Reads, Wanted
+from tallystick.network.ethereum.ledger_port import LogQuery, Reads
 
 NEWEST: Final = ("latest", "pending", "safe", "finalized")
 """The block tags that mean the latest block. Every block is final, and none is pending."""
@@ -44,7 +44,7 @@ def _height_of(reads: Reads, link: bytes) -> int:
     return block.height
 
 
-def logs_from(reads: Reads, assets: Assets, written: object) -> Wanted:
+def logs_from(reads: Reads, assets: Assets, written: object) -> LogQuery:
     """Parse an `eth_getLogs` filter, or raise `RpcError` if it is invalid."""
     if not isinstance(written, Mapping):
         raise bad_params(
@@ -57,7 +57,7 @@ def logs_from(reads: Reads, assets: Assets, written: object) -> Wanted:
     else:
         first = _bound(reads, written.get("fromBlock"))
         last = min(_bound(reads, written.get("toBlock")), reads.height)
-    return Wanted(first, last, *_matching(assets.codes, written))
+    return LogQuery(first, last, *_matching(assets.codes, written))
 
 
 def _bound(reads: Reads, written: object) -> int:

@@ -49,7 +49,7 @@ class EthereumPayment:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class LogQuery:
     """A query for the ERC-20 `Transfer` logs in a block range, filtered by asset, payer and payee.
 
     A filter that is None matches any value. An empty set matches nothing.
@@ -98,7 +98,7 @@ class Reads(Directory, Protocol):
         """
         ...
 
-    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
+    def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
         """Return the settled payments that match a query, in ledger order.
 
         Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.

@@ -40,7 +40,7 @@ class Kind(IntEnum):
     NEW_VIEW = 4
 
 
-class Said(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class SignedMessage(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """One of two conflicting statements, with its signature. Unused fields are zero."""
 
     link: Hash
@@ -76,8 +76,8 @@ class Evidence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     view: Annotated[View, Meta(ge=0, le=2**63 - 1)]
     height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]
     """The block height, or 0 for view changes and new views."""
-    first: Said
-    second: Said
+    first: SignedMessage
+    second: SignedMessage
 
     @property
     def sentence(self) -> str:
@@ -95,27 +95,27 @@ _OF_A_BLOCK: Final = (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT)
 _NOTHING: Final = bytes(32)
 
 
-def block_statement(link: Link, parent_link: Link, signature: bytes) -> Said:
+def block_statement(link: Link, parent_link: Link, signature: bytes) -> SignedMessage:
     """Build the evidence statement for a proposal or a vote."""
-    return Said(link, parent_link, 0, 0, 0, signature)
+    return SignedMessage(link, parent_link, 0, 0, 0, signature)
 
 
 def view_change_statement(
     phase: int, view: int, height: int, link: bytes, signature: bytes
-) -> Said:
+) -> SignedMessage:
     """Convert a signed view-change message to the form used in equivocation evidence.
 
     If the message carries no quorum certificate, pass zeros for the certificate's fields.
     """
-    return Said(link, _NOTHING, phase, view, height, signature)
+    return SignedMessage(link, _NOTHING, phase, view, height, signature)
 
 
-def new_view_statement(digest: bytes, signature: bytes) -> Said:
+def new_view_statement(digest: bytes, signature: bytes) -> SignedMessage:
     """Build the evidence statement for a new-view message."""
-    return Said(digest, _NOTHING, 0, 0, 0, signature)
+    return SignedMessage(digest, _NOTHING, 0, 0, 0, signature)
 
 
-def sorted_pair(one: Said, other: Said) -> tuple[Said, Said]:
+def sorted_pair(one: SignedMessage, other: SignedMessage) -> tuple[SignedMessage, SignedMessage]:
     """Return two statements in the canonical order that `Evidence` requires."""
     return (one, other) if one.statement <= other.statement else (other, one)
 
@@ -138,7 +138,7 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
             )
 
 
-def _check_form(evidence: Evidence, said: Said) -> None:
+def _check_form(evidence: Evidence, said: SignedMessage) -> None:
     """Check that the fields unused by this message type are zero, so that the encoding is
     unique.
     """
@@ -157,18 +157,18 @@ def _check_form(evidence: Evidence, said: Said) -> None:
         )
 
 
-def _shows(said: Said) -> bool:
+def _shows(said: SignedMessage) -> bool:
     return any((said.certificate_view, said.certificate_height)) or said.link != _NOTHING
 
 
-def signed_bytes(evidence: Evidence, said: Said) -> bytes:
+def signed_bytes(evidence: Evidence, said: SignedMessage) -> bytes:
     """Return the bytes that were signed for one of the evidence's two statements."""
     place = evidence.chain, evidence.lane, evidence.epoch, evidence.view
     return statement_bytes(Kind(evidence.kind), place, evidence.height, said)
 
 
 def statement_bytes(
-    kind: Kind, place: tuple[int, int, Epoch, View], height: Height, said: Said
+    kind: Kind, place: tuple[int, int, Epoch, View], height: Height, said: SignedMessage
 ) -> bytes:
     """Return a statement's signed bytes (docs/reference/wire-formats.md, section 7).
 

@@ -48,7 +48,7 @@ PAYER, PAYEE = 1, 2
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class ReportedPayment:
     """The fields of a payment reported by the books service that are needed to look it up and
     verify it.
     """
@@ -211,7 +211,7 @@ class ProvenReads:
         return logs
 
     async def _payments(
-        self, documents: Sequence[Any], read: Callable[[Any], Told]
+        self, documents: Sequence[Any], read: Callable[[Any], ReportedPayment]
     ) -> "list[Proven] | None":
         """Verify reported payments against their receipts and return them, or None if the token
         cannot read receipts.
@@ -285,7 +285,7 @@ def _only(documents: Sequence[Document]) -> Document:
     return documents[0]
 
 
-def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
+def _proven(told: ReportedPayment, outcome: "ReceiptOutcome") -> Proven:
     receipt, paid = outcome.receipt, outcome.payment
     if receipt is None or paid is None or outcome.reference.digest != told.digest:
         raise Untrusted("the books service returned a payment that does not match its receipt")
@@ -314,32 +314,36 @@ def _proven(told: Told, outcome: "ReceiptOutcome") -> Proven:
 # Parsers for the books service's results
 
 
-def _of_receipt(document: Any) -> Told:
-    def read() -> Told:
+def _of_receipt(document: Any) -> ReportedPayment:
+    def read() -> ReportedPayment:
         (log,) = document["logs"] or [None]
         payee = None if log is None else _address_in(log["topics"][PAYEE])
         payer = data_from(document["from"], "from", 20)
-        return Told(
+        return ReportedPayment(
             data_from(document["transactionHash"], "hash", 32), _place(document), payer, payee
         )
 
     return _read(read)
 
 
-def _of_transaction(document: Any) -> Told:
-    def read() -> Told:
+def _of_transaction(document: Any) -> ReportedPayment:
+    def read() -> ReportedPayment:
         (payee,) = erc20.call_from(data_from(document["input"], "input")).addresses
         payer = data_from(document["from"], "from", 20)
-        return Told(data_from(document["hash"], "hash", 32), _place(document), payer, payee)
+        return ReportedPayment(
+            data_from(document["hash"], "hash", 32), _place(document), payer, payee
+        )
 
     return _read(read)
 
 
-def _of_log(document: Any) -> Told:
-    def read() -> Told:
+def _of_log(document: Any) -> ReportedPayment:
+    def read() -> ReportedPayment:
         payer, payee = (_address_in(document["topics"][each]) for each in (PAYER, PAYEE))
         digest = data_from(document["transactionHash"], "hash", 32)
-        return Told(digest, _place(document), None if payer == ZERO_ADDRESS else payer, payee)
+        return ReportedPayment(
+            digest, _place(document), None if payer == ZERO_ADDRESS else payer, payee
+        )
 
     return _read(read)
 

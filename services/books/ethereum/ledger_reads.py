@@ -13,7 +13,7 @@ from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_co
 from tallystick.network.ethereum.addresses import Holder, ambiguous_address_error
 from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
-from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, Wanted
+from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, LogQuery
 from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import INTERIM, Status
 from tallystick.network.wire.errors import Refused
@@ -126,7 +126,7 @@ class LedgerReads:
         side = self._viewer.side(row.payer, row.payer_bank, row.payee, row.payee_bank)
         return self._may_see(row) and PaymentDetail.RECEIPT in VISIBLE_DETAILS[side]
 
-    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
+    def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
         payments = self._look.tables.payments.c
         within = payments.position.between(
             first_position_in(wanted.first), last_position_in(wanted.last)
@@ -172,7 +172,7 @@ class LedgerReads:
         ).scalar()
         return last if beyond is None else max(first, place_at(beyond).height - 1)
 
-    def _matching(self, wanted: Wanted) -> tuple[Any, Any, Any] | None:
+    def _matching(self, wanted: LogQuery) -> tuple[Any, Any, Any] | None:
         """Translate a filter's payers, payees and assets into their internal database numbers.
         Return None if no payment can match.
 
@@ -233,7 +233,7 @@ class LedgerReads:
             .order_by(accounts.c.number)
         )
 
-    def _stands_in(self, accounts: list[int], side: int, wanted: Wanted) -> ColumnElement[bool]:
+    def _stands_in(self, accounts: list[int], side: int, wanted: LogQuery) -> ColumnElement[bool]:
         """Return an indexed SQL condition that matches payments with an entry in one of these
         accounts.
         """

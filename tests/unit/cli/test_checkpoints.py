@@ -23,7 +23,8 @@ RUNNER = CliRunner()
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
     have_whole_command()
     folder = tmp_path_factory.mktemp("checkpoints")
-    parameters = Parameters(idle_block_ms=50, checkpoint_blocks=10)
+    # Checkpoints by time would fall on arbitrary heights.
+    parameters = Parameters(idle_block_ms=50, checkpoint_blocks=10, checkpoint_ms=86_400_000)
     with RealNetwork(folder, parameters) as running:
         deadline = time.monotonic() + 120
         while newest(running) < 20 and time.monotonic() < deadline:

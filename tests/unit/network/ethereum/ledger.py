@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from tallystick.network.ethereum.addresses import Holder
 from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
-from tallystick.network.ethereum.ledger_port import Block, EthereumPayment, Wanted
+from tallystick.network.ethereum.ledger_port import Block, EthereumPayment, LogQuery
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -60,7 +60,7 @@ class Shelf:
     def payment(self, digest: bytes) -> EthereumPayment | None:
         return next((each for each in self.payments.values() if each.digest == digest), None)
 
-    def transfers(self, wanted: Wanted) -> Sequence[EthereumPayment]:
+    def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
         found = [
             each
             for each in self.payments.values()

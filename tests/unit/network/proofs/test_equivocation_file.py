@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.equivocation import (
     Evidence,
     Kind,
-    Said,
+    SignedMessage,
     block_statement,
     new_view_statement,
     signed_bytes,
@@ -158,11 +158,11 @@ Place = tuple[Kind, int, int, int]
 """A signing position: (kind, epoch, view, height)."""
 
 
-def honest_statements() -> list[tuple[Place, Said]]:
+def honest_statements() -> list[tuple[Place, SignedMessage]]:
     """Return every statement that honest validator 0 could sign in two epochs, two views and two
     heights, one per kind and position.
     """
-    found: list[tuple[Place, Said]] = []
+    found: list[tuple[Place, SignedMessage]] = []
     for number, (kind, epoch, view) in enumerate(product(Kind, (0, 1), (0, 1))):
         for height in (1, 2) if kind in (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT) else (0,):
             link = Link(bytes([number, height]) * 16)

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from sqlalchemy import update
 
-from tallystick.network.ethereum.ledger_port import Wanted as WantedLogs
+from tallystick.network.ethereum.ledger_port import LogQuery as WantedLogs
 from tallystick.network.iso20022.camt_writer import WITHIN_DAY
 from tallystick.network.wire.errors import InvariantError
 from tallystick.services.books.api import schemas

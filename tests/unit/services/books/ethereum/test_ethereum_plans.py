@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.network.ethereum.ledger_port import Wanted
+from tallystick.network.ethereum.ledger_port import LogQuery
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
@@ -18,9 +18,9 @@ QUESTIONS = {
     "block by height": ("block", 7),
     "payments of a block": ("payments_in", 7),
     "payment": ("payment", bytes(32)),
-    "logs of blocks": ("transfers", Wanted(2, 9)),
-    "logs of a payee": ("transfers", Wanted(2, 9, payees=frozenset({ALICE}))),
-    "logs of a payer": ("transfers", Wanted(2, 9, frozenset({"USD"}), frozenset({ALICE}))),
+    "logs of blocks": ("transfers", LogQuery(2, 9)),
+    "logs of a payee": ("transfers", LogQuery(2, 9, payees=frozenset({ALICE}))),
+    "logs of a payer": ("transfers", LogQuery(2, 9, frozenset({"USD"}), frozenset({ALICE}))),
     "reach": ("reach", 1, 9),
     "an address": ("holder_at", ALICE),
     "a key": ("spent_by", ALICE),

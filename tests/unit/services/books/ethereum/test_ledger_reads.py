@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tallystick.network.ethereum.errors import RpcError
-from tallystick.network.ethereum.ledger_port import LOGS_MAX, Wanted
+from tallystick.network.ethereum.ledger_port import LOGS_MAX, LogQuery
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum import ledger_reads as module
@@ -82,31 +82,31 @@ async def test_logs_are_the_settled_payments_and_issues_of_an_account(
 ) -> None:
     alice, bob = (address_at(day, each) for each in (day.alice, day.bob))
     height = day.town.blocks[-1].header.height
-    everything = await ask(books, EVERYTHING, "transfers", Wanted(0, height))
+    everything = await ask(books, EVERYTHING, "transfers", LogQuery(0, height))
     assert everything == sorted(everything, key=lambda each: (each.height, each.index))
     for wanted, fits in (
-        (Wanted(0, height, payees=frozenset({bob})), lambda each: each.payee == bob),
+        (LogQuery(0, height, payees=frozenset({bob})), lambda each: each.payee == bob),
         (
-            Wanted(0, height, payers=frozenset({alice})),
+            LogQuery(0, height, payers=frozenset({alice})),
             lambda each: each.payer == alice and not each.issued,
         ),
-        (Wanted(0, height, payers=frozenset({bytes(20)})), lambda each: each.issued),
-        (Wanted(0, height, frozenset({"EUR"})), lambda each: each.asset == "EUR"),
+        (LogQuery(0, height, payers=frozenset({bytes(20)})), lambda each: each.issued),
+        (LogQuery(0, height, frozenset({"EUR"})), lambda each: each.asset == "EUR"),
         (
-            Wanted(0, height, frozenset({"USD"}), frozenset({alice}), frozenset({bob})),
+            LogQuery(0, height, frozenset({"USD"}), frozenset({alice}), frozenset({bob})),
             lambda each: (
                 (each.payer, each.payee, each.asset, each.issued) == (alice, bob, "USD", False)
             ),
         ),
-        (Wanted(3, 5), lambda each: 3 <= each.height <= 5),
+        (LogQuery(3, 5), lambda each: 3 <= each.height <= 5),
     ):
         found = await ask(books, EVERYTHING, "transfers", wanted)
         assert found == [each for each in everything if fits(each)]
         assert found
     for nothing in (
-        Wanted(0, height, frozenset()),
-        Wanted(0, height, payees=frozenset({b"\x99" * 20})),
-        Wanted(height, 0),
+        LogQuery(0, height, frozenset()),
+        LogQuery(0, height, payees=frozenset({b"\x99" * 20})),
+        LogQuery(height, 0),
     ):
         assert list(await ask(books, EVERYTHING, "transfers", nothing)) == []
 
@@ -123,14 +123,14 @@ async def test_logs_are_found_by_an_accounts_id_and_by_a_new_keys_address(
     first, new = (address_of(spend_public(key)) for key in (bob.key, 900))
     height = town.blocks[-1].header.height
     found = [
-        await ask(books, EVERYTHING, "transfers", Wanted(0, height, payees=frozenset({address})))
+        await ask(books, EVERYTHING, "transfers", LogQuery(0, height, payees=frozenset({address})))
         for address in (first, new, bob.account)
     ]
     assert [[each.payee for each in logs] for logs in found] == [[first]] * 3
     town.seal(town.replaces_keys(alice, key=900))  # now this key has two accounts
     await database.write(BlockWriter().write, town.blocks[-1:])
     with pytest.raises(RpcError, match="matches 2 accounts"):
-        await ask(books, EVERYTHING, "transfers", Wanted(0, height, payees=frozenset({new})))
+        await ask(books, EVERYTHING, "transfers", LogQuery(0, height, payees=frozenset({new})))
 
 
 async def test_a_payment_that_waited_has_its_event_where_it_settled(database: Database) -> None:
@@ -141,7 +141,7 @@ async def test_a_payment_that_waited_has_its_event_where_it_settled(database: Da
     assert (payment.height, payment.index, payment.settled) == (ended.height, ended.index, True)
     height = stage.town.blocks[-1].header.height
     bob = frozenset({stage.bob.account})
-    assert await ask(books, EVERYTHING, "transfers", Wanted(0, height, payees=bob)) == [payment]
+    assert await ask(books, EVERYTHING, "transfers", LogQuery(0, height, payees=bob)) == [payment]
     assert await ask(books, EVERYTHING, "payment", stage.began["waits"].digest) is None
     place = ended.height, ended.index
     told = await ask(books, EVERYTHING, "proofs", [place], [began.height])
@@ -183,7 +183,7 @@ async def test_nobody_sees_more_than_his_token_says(books: Books, day: Everyday)
     height = day.town.blocks[-1].header.height
     settled, rejected = (outcome_at(day, code).digest for code in ("SETTLED", "INSUFFICIENT_FUNDS"))
     cedar = Viewer("cedar", participant=CEDAR)
-    assert list(await ask(books, cedar, "transfers", Wanted(0, height))) == []
+    assert list(await ask(books, cedar, "transfers", LogQuery(0, height))) == []
     assert await ask(books, cedar, "payment", settled) is None
     # Bob pays Alice. Only his side sees unsettled payments.
     for viewer, sees in (
@@ -202,10 +202,10 @@ async def test_too_many_logs_are_refused_and_a_filter_reaches_as_far_as_it_can(
     height = day.town.blocks[-1].header.height
     monkeypatch.setattr(module, "LOOKED_MAX", 5)
     with pytest.raises(RpcError, match="more than 5 payments"):
-        await ask(books, EVERYTHING, "transfers", Wanted(0, height))
+        await ask(books, EVERYTHING, "transfers", LogQuery(0, height))
     reach = await ask(books, EVERYTHING, "reach", 1, height)
     assert 1 <= reach < height
-    assert await ask(books, EVERYTHING, "transfers", Wanted(1, reach)) is not None
+    assert await ask(books, EVERYTHING, "transfers", LogQuery(1, reach)) is not None
     assert LOGS_MAX == 10_000
 
 
