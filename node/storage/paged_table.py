@@ -72,7 +72,7 @@ def rows_of(pages: Pages, keys: list[bytes]) -> dict[bytes, bytes]:
     return {key: row for key, row in found.items() if row is not None}
 
 
-def apply_entries(pages: Pages, entries: bytes, wanted: bytes) -> None:
+def take_in(pages: Pages, entries: bytes, wanted: bytes) -> None:
     """Apply encoded entries to the pages, inserting, replacing or deleting rows.
 
     `wanted` has one byte per page; entries for a page whose byte is 0 are skipped. Raises

@@ -23,11 +23,11 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.paged_table import (
     NAME_BYTES,
     Pages,
-    apply_entries,
     entry_of,
     row_of,
     rows_in,
     rows_of,
+    take_in,
 )
 from tallystick.node.storage.write_overlay import Pairs
 
@@ -54,7 +54,7 @@ order.
 """
 
 _ALL: Final = b"\x01" * 256
-"""Page mask for `apply_entries` that selects every page."""
+"""Page mask for `take_in` that selects every page."""
 
 
 class ResidentTable:
@@ -81,7 +81,7 @@ class ResidentTable:
             self._read(f"page {name[1]} of the accounts", page[8:], _ALL)
         for name, row in read(table):
             if self.holds(name):
-                apply_entries(self._pages, entry_of(name[1:], row), _ALL)
+                take_in(self._pages, entry_of(name[1:], row), _ALL)
                 self._row_by_row.add(name[1])
         self._first = self._number = min(self._included)
         """The journal on disk has the rows after `_first`, up to `_number`."""
@@ -108,7 +108,7 @@ class ResidentTable:
 
     def _read(self, what: str, entries: bytes, wanted: bytes) -> None:
         try:
-            apply_entries(self._pages, entries, wanted)
+            take_in(self._pages, entries, wanted)
         except ValueError as error:
             raise OperationalError(f"{what} is damaged: {error}") from error
 
@@ -151,7 +151,7 @@ class ResidentTable:
         below.update(
             (name, None) for name in ours if pairs[name] is None and name[1] in self._row_by_row
         )
-        apply_entries(self._pages, journal, _ALL)
+        take_in(self._pages, journal, _ALL)
         self._number += 1
         below[JOURNAL + self._number.to_bytes(8, "big")] = journal
         self._unpaged_bytes += len(journal)

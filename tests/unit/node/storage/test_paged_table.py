@@ -46,7 +46,7 @@ def test_any_history_gives_the_same_parts_and_rows(
 ) -> None:
     pages, twins, model = empty(), empty(), dict[bytes, bytes | None]()
     for rows, wanted in history:
-        paged_table.apply_entries(pages, joined(rows), wanted)
+        paged_table.take_in(pages, joined(rows), wanted)
         PURE.take_in(twins, joined(rows), wanted)
         model.update((name, row) for name, row in rows if wanted[name[0]])
         assert pages == twins
@@ -74,7 +74,7 @@ def test_a_cut_entry_is_refused(rows: list[tuple[bytes, bytes | None]], lost: in
 def test_many_rows_are_found_at_once() -> None:
     """Look up more rows than are prefetched, including some that do not exist."""
     pages, names = empty(), [sha256(b"%d" % number).digest()[:20] for number in range(100)]
-    paged_table.apply_entries(pages, joined([(name, name[:3]) for name in names[::2]]), ALL)
+    paged_table.take_in(pages, joined([(name, name[:3]) for name in names[::2]]), ALL)
     keys = [b"a" + name for name in names]
     for twin in (paged_table, PURE):
         assert twin.rows_of(pages, keys) == {key: key[1:4] for key in keys[::2]}
@@ -85,9 +85,9 @@ def test_what_is_no_page_or_name_is_refused() -> None:
     name, entry = bytes(20), joined([(bytes(20), b"row")])
     for page in ([b""], [1] * PARTS, ()):
         with pytest.raises((ValueError, TypeError), match=r"a (page|part) is"):
-            paged_table.apply_entries([page, *empty()[1:]], entry, ALL)  # type: ignore[list-item]
+            paged_table.take_in([page, *empty()[1:]], entry, ALL)  # type: ignore[list-item]
     with pytest.raises(ValueError, match="256 pages"):
-        paged_table.apply_entries(empty()[1:], entry, ALL)
+        paged_table.take_in(empty()[1:], entry, ALL)
     with pytest.raises(TypeError):
         paged_table.rows_in(7)  # type: ignore[arg-type]
     for wrong in (b"", bytes(19), bytes(21)):
@@ -96,7 +96,7 @@ def test_what_is_no_page_or_name_is_refused() -> None:
         with pytest.raises(ValueError, match="20 bytes"):
             paged_table.rows_of(empty(), [b"a" + bytes(20), b"a" + wrong])
     with pytest.raises(ValueError, match="256 pages"):
-        paged_table.apply_entries(empty(), entry, ALL[:-1])
+        paged_table.take_in(empty(), entry, ALL[:-1])
     damaged = empty()
     damaged[0] = [entry[:-1]] * PARTS
     with pytest.raises(ValueError, match="cut"):
