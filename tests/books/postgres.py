@@ -125,7 +125,7 @@ def server() -> Iterator[Server]:
     running.remove()
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """Provide an empty books database of each kind in turn. PostgreSQL databases are dropped
     afterwards, because hundreds would take gigabytes.

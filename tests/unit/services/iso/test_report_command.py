@@ -77,7 +77,11 @@ def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -
             1,
             "not ended yet in the books service. Request a camt.052",
         ),
-        (("--config", "nowhere.toml"), 1, "nowhere.toml: No such file or directory"),
+        (
+            ("--config", "nowhere.toml"),
+            1,
+            "nowhere.toml: cannot be read: No such file or directory",
+        ),
     ],
 )
 def test_what_was_typed_wrong_is_named(

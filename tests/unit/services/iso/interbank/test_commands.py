@@ -26,7 +26,10 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path, command, words) -> No
     alone.command()(command)
     file = tmp_path / "iso.toml"
     said = CliRunner().invoke(alone, [*words, "--config", str(file)])
-    assert (said.exit_code, said.output) == (1, f"error: {file}: No such file or directory\n")
+    assert (said.exit_code, said.output) == (
+        1,
+        f"error: {file}: cannot be read: No such file or directory\n",
+    )
 
 
 @pytest.mark.parametrize("name", ["trust", "know"])
@@ -34,7 +37,10 @@ def test_trust_also_runs_under_its_old_name_without_a_warning(tmp_path: Path, na
     have_whole_command()
     file = tmp_path / "iso.toml"
     said = CliRunner().invoke(app, ["iso", name, "bank-a.json", "--config", str(file)])
-    assert (said.exit_code, said.output) == (1, f"error: {file}: No such file or directory\n")
+    assert (said.exit_code, said.output) == (
+        1,
+        f"error: {file}: cannot be read: No such file or directory\n",
+    )
 
 
 def test_help_lists_only_the_new_name_of_trust() -> None:
