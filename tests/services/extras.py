@@ -16,7 +16,10 @@ from packaging.version import Version
 
 ROOT = Path(__file__).resolve().parents[2]
 UV = Path(sys.executable).with_name("uv")
-_SOURCES = ("tallystick", "consensus", "contracts", "network", "node", "wallet")
+_SOURCES = (
+    "tallystick",
+    *(link.name for link in (ROOT / "tallystick").iterdir() if link.is_symlink()),
+)
 
 _IMPORT_ALL = """
 import importlib, pathlib, sys, tallystick
