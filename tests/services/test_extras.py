@@ -87,7 +87,7 @@ def fraud(installed: Installation, _: RunningNetwork) -> None:
     (installed.folder / "fraud.toml").write_text(f'[people]\nanna = "{signer.key.hex()}"\n')
     author = ("--as", "anna", "-k", "key.json", "--password-file", "password")
     small = ("--days", 10, "--people", 100, "--towns", 2)
-    assert "made by anna" in installed.run("fraud", "train", *author, *small)
+    assert "trained by anna" in installed.run("fraud", "train", *author, *small)
     installed.import_all("services.fraud")
 
 
