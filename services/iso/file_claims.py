@@ -4,8 +4,8 @@ then detected even after the gateway's database is restored from a backup.
 An order without a UETR is identified by its account, `MsgId` and position. A second file with the
 same `MsgId` would therefore pay an order again if it moves the order, or adds or removes its UETR.
 Before the gateway pays any order, it uses up the file's key with a marker transaction
-(`wallet.core.marker_transactions`). The marker's note is a hash of the file's payment ids and
-amounts, which the ledger records anyway.
+(`wallet.core.marker_transactions`). The marker's note is a salted hash of the file's payment ids,
+amounts and creditor accounts.
 """
 
 import asyncio

@@ -23,6 +23,7 @@ from tallystick.network.iso20022.status_writer import (
     status_in,
 )
 from tallystick.network.iso20022.values import (
+    CustomerTransfer,
     Original,
     Recall,
     RecalledPayment,
@@ -35,7 +36,12 @@ from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundNotice
-from tallystick.services.iso.message_ids import payment_id, payment_ids, response_message_id
+from tallystick.services.iso.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    payment_id,
+    payment_ids,
+    response_message_id,
+)
 from tallystick.services.iso.payment_lookup import settled
 from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
@@ -232,8 +238,7 @@ class InquiryHandler:
         found = await self._payment(original)
         if found is None:
             return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
-        uetr = original.ids.uetr or ""
-        key, said = await self._cancelled(found, uetr)
+        key, said = await self._cancelled(found, original)
         if not said.is_final:
             return Resolution("PDCR", None, "The outcome of the payment is not known yet.")
         if said.reason == OTHER_CONTENT:
@@ -242,22 +247,56 @@ class InquiryHandler:
             return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
         return await self._request_return(row, message, key, recalled)
 
-    async def _cancelled(self, found: FoundPayment, uetr: str) -> tuple[bytes, Verdict]:
-        """Cancel a payment on the ledger if that is still possible, and return its id and
-        status.
+    async def _cancelled(self, found: FoundPayment, original: Original) -> tuple[bytes, Verdict]:
+        """Cancel every payment that a recall can refer to, and return the id and status that
+        decide the response.
+
+        A customer payment and its cover share a UETR but have different ledger ids, and a restored
+        database may know only one of them. The result is a rejection only if none of the ids can
+        settle any more.
         """
-        key, said, row = found
-        if said.status == SETTLED or said.reason == OTHER_CONTENT:
-            return key, said
-        if said.reason == COVERED:  # the cover moves the money, and may still arrive
-            key = payment_id("pacs.009", uetr)
-        earlier = await self.ledger.refusals.cancel(key)
-        if row is not None:  # have the worker answer the payment itself immediately
-            database = self.reporter.books.database
+        uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
+        key, verdict, row = found
+        if verdict.status == SETTLED or verdict.reason == OTHER_CONTENT:
+            return key, verdict
+        cover = payment_id("pacs.009", uetr)
+        names = (
+            [name]
+            if any(each[:8] == name for each in PAYMENT_CONTENT_TYPES)
+            else ["pacs.008", "pacs.009"]
+        )
+        keys = [key, *(payment_id(each, uetr) for each in names)]
+        if verdict.reason == COVERED or await self._needs_cover(row):
+            keys = [cover]  # the cover moves the money, and may still arrive
+        cancelled: set[bytes] = set()
+        while keys:
+            if (key := keys.pop(0)) in cancelled:
+                continue
+            cancelled.add(key)
+            verdict = await self._cancel(key, found)
+            if verdict.reason == COVERED:
+                keys.append(cover)
+            elif verdict.status != REJECTED or verdict.reason == OTHER_CONTENT:
+                return key, verdict
+        return key, verdict
+
+    async def _cancel(self, key: bytes, found: FoundPayment) -> Verdict:
+        """Cancel one ledger id if that is still possible, and return its status."""
+        earlier, row = await self.ledger.refusals.cancel(key), found.row
+        if row is not None and row.key == key:
+            database = self.reporter.books.database  # have the worker answer it immediately
             await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
-            if row.key == key and not said.is_final:  # it may have settled under a former id
-                return key, await self._current(row)
-        return key, earlier.verdict
+            if not found.verdict.is_final:  # it may have settled under a former id
+                return await self._current(row)
+        return earlier.verdict
+
+    async def _needs_cover(self, row: store.Row | None) -> bool:
+        """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
+        if row is None:
+            return False
+        (message,) = await asyncio.to_thread(unsealed, self.vault, [(row.people, row.sealed)])
+        content = None if message is None else message.content
+        return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
     async def _request_return(
         self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment

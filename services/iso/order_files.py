@@ -47,8 +47,7 @@ def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
             yield message
         elif message.order:
             digest.update(duplicate_hash(message))
-            amount = content.batches[0].orders[0].amount
-            payments.update(key_of(message) + f"{amount.minor} {amount.currency};".encode())
+            payments.update(key_of(message) + _payment_terms(content))
             batches[debited_account(content)] = replace(content.batches[0], orders=())
             yield message
         else:
@@ -59,8 +58,22 @@ def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
             digest, payments, batches = sha256(), sha256(), {}
 
 
+def _payment_terms(orders: Initiation) -> bytes:
+    """Return what distinguishes one order from another, regardless of the message version.
+
+    The debited account and `MsgId` act as a salt. Neither is on the ledger, so a reader of the
+    ledger cannot test guesses of the creditor's account without knowing both.
+    """
+    order = orders.batches[0].orders[0]
+    account = order.creditor_account
+    creditor = "" if account is None else (account.iban or account.number or "").strip().upper()
+    salt = (debited_account(orders), orders.message_id)
+    terms = (order.amount.minor, order.amount.currency, creditor, order.ids.end_to_end)
+    return repr((*salt, *terms)).encode()
+
+
 def payments_hash(summary: Message) -> bytes:
-    """Return a 16-byte hash of the ids and amounts of a file's payment orders, in file order.
+    """Return a 16-byte hash of the ids, amounts and creditors of a file's orders, in file order.
 
     Files with the same hash use the same ledger ids, so they cannot both pay an order. The ledger
     stores this value permanently, so its definition must not change.

@@ -334,3 +334,103 @@ async def test_the_same_amounts_under_other_payment_ids_pay_nothing_after_a_rest
         said = await hub.work()
     assert await received(net) == balance + 2_00
     assert taken.bad.reason == "DU01" if is_checked_on_intake else "RJCT AM05" in said
+
+
+COVER = "pacs.009.001.08"
+
+
+def covered(uetr):
+    return message(uetr).replace("INDA", "COVE")
+
+
+def recall_of(uetr, name="pacs.008.001.08"):
+    return message(uetr, RECALL).replace("pacs.008.001.08<", f"{name}<")
+
+
+def cancelled(answers):
+    return any("CNCL" in each for each in answers)
+
+
+async def test_a_recall_stops_the_cover_of_a_payment_that_has_no_response_yet(net, office):
+    uetr, before = str(uuid.uuid4()), await received(net)
+    async with running(office) as hub:
+        assert cancelled(await hub.answers(covered(uetr), recall_of(uetr)))
+        await hub.answers(message(uetr, COVER))
+    assert await received(net) == before
+
+
+async def test_a_recall_does_not_report_a_settled_cover_as_cancelled(net, office):
+    uetr, before = str(uuid.uuid4()), await received(net)
+    async with running(office) as hub:
+        await hub.answers(message(uetr, COVER))
+        assert not cancelled(await hub.answers(covered(uetr), recall_of(uetr)))
+    assert await received(net) > before
+
+
+async def test_a_failed_lookup_after_a_restore_does_not_cancel_a_settled_cover(
+    net, office, monkeypatch
+):
+    empty, uetr, before = back_up(office), str(uuid.uuid4()), await received(net)
+    async with running(office) as hub:
+        await hub.answers(covered(uetr), message(uetr, COVER))
+    restore(empty)
+    among, failures = DuplicateCheck.among, [unknown("No node responds.")]
+
+    async def fails_once(self, ids, *more):
+        if ids and failures:
+            return dict.fromkeys(ids, failures.pop())
+        return await among(self, ids, *more)
+
+    async with running(office) as hub:
+        monkeypatch.setattr(DuplicateCheck, "among", fails_once)
+        answers = await hub.answers(recall_of(uetr)) + await hub.work()
+    assert not failures
+    assert not cancelled(answers)
+    assert await received(net) > before
+
+
+@pytest.mark.parametrize(
+    ("known", "lost"), [("pacs.008.001.08", COVER), (COVER, "pacs.008.001.08")]
+)
+async def test_a_recall_stops_the_named_payment_even_if_a_restore_lost_it(
+    net, office, monkeypatch, known, lost
+):
+    empty, uetr, before = back_up(office), str(uuid.uuid4()), await received(net)
+    async with running(office) as hub:
+        with monkeypatch.context() as patch:
+            route_with(patch, refused("RC04", "Unknown bank."))
+            await hub.answers(message(uetr, known))
+        with monkeypatch.context() as patch:
+            route_with(patch, Verdict(OPEN))
+            await hub.answers(message(uetr, lost))
+    restore(empty)
+    async with running(office) as hub:
+        assert cancelled(await hub.answers(recall_of(uetr, lost)))
+        await hub.answers(message(uetr, lost))
+    assert await received(net) == before
+
+
+async def test_reordered_orders_of_equal_amounts_pay_nothing_after_a_restore(
+    net, office, monkeypatch
+):
+    empty, before = back_up(office), await received(net)
+    file = customer_file(uuid.uuid4().hex, "1.00", "1.00")
+    order = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)[0]
+    alice, bob = (re.sub("<EndToEndId>[^<]*", f"<EndToEndId>{n}", order) for n in ("ALICE", "BOB"))
+    routes = DirectoryRouter.routes
+
+    async def bob_waits(self, messages):
+        found = zip(messages, await routes(self, messages), strict=True)
+        return [Verdict(OPEN) if b">BOB<" in each.canonical else route for each, route in found]
+
+    async with running(office) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryRouter, "routes", bob_waits)
+            await hub.answers(file.replace(order + order, alice + bob))
+    assert await received(net) - before == 100
+    restore(empty)
+    async with running(office) as hub:
+        reordered = file.replace(order + order, bob + alice)
+        assert (await hub.hub.inbox._intake.take([reordered.encode()])).bad.reason == "DU01"
+        await hub.work()
+    assert await received(net) - before == 100
