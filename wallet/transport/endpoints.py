@@ -251,6 +251,9 @@ class Endpoints:
         finally:
             await _hang_up(way)
 
+    anew = fresh_connection
+    """Earlier name of `fresh_connection`."""
+
     def ordered(self, work: str = READ) -> list[Endpoint]:
         """Return all endpoints in order of preference: healthy ones in file order, then slow ones,
         then failed ones by the end of their backoff.
