@@ -110,6 +110,14 @@ def iso(installed: Installation, _: RunningNetwork) -> None:
     assert "violates the schema" in output
 
 
+def parquet(installed: Installation, _: RunningNetwork) -> None:
+    installed.python(
+        "import pyarrow, pyarrow.parquet as parquet\n"
+        "parquet.write_table(pyarrow.table({'amount': [1]}), 'payments.parquet')\n"
+        "assert parquet.ParquetFile('payments.parquet').metadata.num_rows == 1\n"
+    )
+
+
 def cache(installed: Installation, _: RunningNetwork) -> None:
     installed.python(
         "from pathlib import Path\n"
@@ -151,7 +159,8 @@ def web3(installed: Installation, _: RunningNetwork) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wallet} | {
-    each.__name__: each for each in (node, books, events, fraud, charts, iso, cache, pkcs11, web3)
+    each.__name__: each
+    for each in (node, books, events, fraud, charts, iso, parquet, cache, pkcs11, web3)
 }
 
 
