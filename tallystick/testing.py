@@ -32,7 +32,7 @@ import pytest
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
 from tallystick.common.clock import unix_ms
-from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId
@@ -211,12 +211,12 @@ class RunningNetwork:
             raise ValueError(str(outcome))
         return outcome
 
-    def raise_level(self, level: int = NEWEST) -> None:
+    def raise_level(self, level: int = 3) -> None:
         """Upgrade the network to a protocol level, one level at a time.
 
         Args:
-            level: The target level, by default the newest. Changing limits requires level 2, and
-                holding payments requires level 3.
+            level: The target level, by default 3. Changing limits requires level 2, and holding
+                payments requires level 3.
 
         Raises:
             ValueError: An upgrade transaction did not settle.
@@ -231,6 +231,14 @@ class RunningNetwork:
 
         while (outcome := self._wait(raised())) is not None:
             self._known(self._expect(outcome))
+
+    def raise_to_latest_level(self) -> None:
+        """Upgrade the network to the highest protocol level that this release supports.
+
+        Raises:
+            ValueError: An upgrade transaction did not settle.
+        """
+        self.raise_level(max(LEVELS))
 
     def signer(self, participant: str) -> LocalSigner:
         """Load the key of a participant's root account.

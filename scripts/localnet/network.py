@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Self
 from urllib.parse import urlsplit
 
-from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 OBSERVER = "regulator"
@@ -256,7 +256,7 @@ class LocalNetwork:
         for name in names:
             self.wait_ready(name, timeout_s)
 
-    def raise_level(self, level: int = NEWEST) -> None:
+    def raise_level(self, level: int = 3) -> None:
         """Upgrade the running network to protocol level `level`, one level at a time, as its
         governor. A new network starts at level 1.
         """
@@ -271,6 +271,10 @@ class LocalNetwork:
                     f"could not raise the protocol level to {each}: {done.stderr or done.stdout}"
                 )
         self.wait_level(level)
+
+    def raise_to_latest_level(self) -> None:
+        """Upgrade the running network to the highest protocol level that this release supports."""
+        self.raise_level(max(LEVELS))
 
     def wait_level(self, level: int) -> None:
         """Wait until every running validator is at protocol level `level` or higher. A validator
