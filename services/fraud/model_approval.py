@@ -5,6 +5,9 @@ Each decision includes the hash of the previous one, so decisions cannot be omit
 replayed. A model becomes active when a person other than its author approves it. Until then it runs
 in shadow mode alongside the active model. The signers' keys are configured in
 `services.fraud.config`.
+
+Each bank's monitoring rules have a log of the same format, in which a version of the rules takes
+the place of a model (`monitoring.rule_store`). A `LogPolicy` holds the differences.
 """
 
 import fcntl
@@ -28,12 +31,24 @@ BYTES_MAX: Final = 4 * 2**20
 """Maximum size of the decision log, enough for about 10,000 decisions."""
 _TAG: Final = Tag(b"tallystick/fraud-model-decision")
 
-_PEOPLE_CHANGE: Final = (
-    "Restart the service after editing [people]. If a person has left or changed their key, set "
-    "trusted_until"
-)
-
 DecisionKind = Literal["made", "approved", "back"]
+
+
+class LogPolicy(Struct, frozen=True):
+    """What a decision log approves. The defaults describe the log of models."""
+
+    noun: str = "model"
+    authored: str = "trained"
+    """The verb for what an author did, in the past tense."""
+    signers: str = "[people]"
+    """The table in fraud.toml that lists the signers."""
+    has_fallback: bool = True
+    """Whether the first approval can be rolled back. A rollback needs only one signature, so it
+    must not be able to switch a control off.
+    """
+
+
+MODEL_LOG: Final = LogPolicy()
 
 
 class Key(Protocol):
@@ -86,7 +101,7 @@ class ApprovalState(Struct, frozen=True):
 
 
 def read_approval_state(
-    models: Path, people: Mapping[str, bytes], trusted: str = ""
+    models: Path, people: Mapping[str, bytes], trusted: str = "", policy: LogPolicy = MODEL_LOG
 ) -> ApprovalState:
     """Verify the decision log and return the current approval state.
 
@@ -97,14 +112,21 @@ def read_approval_state(
         OperationalError: A line has an invalid signature or breaks the approval rules. The message
             identifies the first such line.
     """
-    return DecisionLogReader(models, people, trusted).now()
+    return DecisionLogReader(models, people, trusted, policy).now()
 
 
 class DecisionLogReader:
     """Reads the decision log incrementally, verifying only the lines added since the last read."""
 
-    def __init__(self, models: Path, people: Mapping[str, bytes], trusted: str = "") -> None:
+    def __init__(
+        self,
+        models: Path,
+        people: Mapping[str, bytes],
+        trusted: str = "",
+        policy: LogPolicy = MODEL_LOG,
+    ) -> None:
         self._models, self._people, self._trusted = models, people, trusted
+        self._policy = policy
         self._read: Sequence[bytes] = ()
         self._now = ApprovalState()
 
@@ -119,22 +141,21 @@ class DecisionLogReader:
         lines, known = _lines(self._models / FILE), len(self._read)
         if list(lines[:known]) != list(self._read):
             raise OperationalError(
-                f"{self._models / FILE}: a recorded decision to approve or roll back a fraud "
-                "model was modified or removed"
+                f"{self._models / FILE}: a recorded decision to approve or roll back a "
+                f"{self._policy.noun} was modified or removed"
             )
         hashes, now = [sha256(line).hexdigest() for line in lines[known:]], self._now
         if self._trusted and not known and self._trusted not in hashes:
             raise OperationalError(
-                "trusted_until in fraud.toml does not match any decision in the model "
-                f"approval log {self._models / FILE}: the value is mistyped, or decisions were "
-                "removed from the log"
+                "trusted_until in fraud.toml does not match any decision in the "
+                f"{self._policy.noun} approval log {self._models / FILE}: the value is mistyped, "
+                "or decisions were removed from the log"
             )
         first_checked = hashes.index(self._trusted) + 1 if self._trusted in hashes else 0
         for at, line in enumerate(lines[known:]):
             where = f"{self._models / FILE}, line {known + at + 1}"
-            now = _apply_decision(
-                now, self._decision(line, now.last, at >= first_checked, where), hashes[at]
-            )
+            decision = self._decision(line, now.last, at >= first_checked, where)
+            now = _apply_decision(now, decision, hashes[at], self._policy)
         self._read, self._now = lines, now
         return now
 
@@ -155,7 +176,11 @@ class DecisionLogReader:
             why = (
                 "does not list that name" if key is None else "lists a different key for that name"
             )
-            raise OperationalError(f"{fault}, or [people] in fraud.toml {why}. {_PEOPLE_CHANGE}")
+            table = self._policy.signers
+            raise OperationalError(
+                f"{fault}, or {table} in fraud.toml {why}. Restart the service after editing "
+                f"{table}. If a person has left or changed their key, set trusted_until"
+            )
         return decision
 
 
@@ -176,6 +201,7 @@ def decide(
     by: str,
     signer: Key,
     trusted: str = "",
+    policy: LogPolicy = MODEL_LOG,
 ) -> ApprovalState:
     """Sign a decision about a model, such as an approval or a rollback, append it to the decision
     log, and return the new approval state.
@@ -185,20 +211,22 @@ def decide(
     """
     check_signer(people, by, signer)
     with _exclusive_lock(models):
-        before = read_approval_state(models, people, trusted)
+        before = read_approval_state(models, people, trusted, policy)
         if what == "back":
             model = before.running or ""
         draft = Decision(what, model, by, before.last)
         signed = Decision(what, model, by, before.last, signer.sign(draft.digest).hex())
         line = msgspec.json.encode(signed)
-        after = _apply_decision(before, signed, sha256(line).hexdigest())
+        after = _apply_decision(before, signed, sha256(line).hexdigest(), policy)
         # Write atomically: the service may read the file at any time, and a power failure must not
         # truncate it.
         write_output(models / FILE, b"\n".join((*_lines(models / FILE), line, b"")))
         return after
 
 
-def _apply_decision(now: ApprovalState, said: Decision, line: str) -> ApprovalState:
+def _apply_decision(
+    now: ApprovalState, said: Decision, line: str, policy: LogPolicy
+) -> ApprovalState:
     authors, approved, shadow = dict(now.authors), now.approved, now.shadow
     if said.what == "made":
         authors.setdefault(said.model, said.by)
@@ -206,17 +234,26 @@ def _apply_decision(now: ApprovalState, said: Decision, line: str) -> ApprovalSt
     elif said.what == "approved":
         author = authors.get(said.model)
         if author is None:
-            raise OperationalError(f"model {said.model!r} has no signed record of its author")
+            raise OperationalError(
+                f"{policy.noun} {said.model!r} has no signed record of its author"
+            )
         if author == said.by:
             raise OperationalError(
-                f"{said.by} trained this model, so a different person must approve it"
+                f"{said.by} {policy.authored} this {policy.noun}, so a different person must approve it"
             )
         if said.model != now.running:
             approved = (*approved, said.model)
         shadow = None if shadow == said.model else shadow
     else:
         if not approved or said.model != now.running:
-            raise OperationalError("no model is approved, so there is nothing to roll back")
+            raise OperationalError(
+                f"no {policy.noun} is approved, so there is nothing to roll back"
+            )
+        if len(approved) == 1 and not policy.has_fallback:
+            raise OperationalError(
+                f"there is no earlier {policy.noun} to roll back to; propose a new one and have "
+                "a second person approve it"
+            )
         approved = approved[:-1]
     return ApprovalState(authors, approved, shadow, line)
 

@@ -104,16 +104,23 @@ def read_entries(content: bytes) -> tuple[Entry, ...]:
     """Parse a change file into its tables. Raises `Refused` with the line number and cause if the
     file is invalid.
     """
+    document, text = read_toml(content)
+    return entries_of(document, tuple(table_lines(text)))
+
+
+def read_toml(content: bytes) -> tuple[dict[str, Any], str]:
+    """Parse a hand-written TOML file, and return the document and its normalized text. Floats are
+    returned as text. Raises `Refused` with the line number and cause of a syntax error.
+    """
     text = _text_of(content)
     try:
-        document = tomllib.loads(text, parse_float=str)
+        return tomllib.loads(text, parse_float=str), text
     except tomllib.TOMLDecodeError:
         text = "\n".join(map(_plain_line, text.split("\n")))
         try:
-            document = tomllib.loads(text, parse_float=str)
+            return tomllib.loads(text, parse_float=str), text
         except tomllib.TOMLDecodeError as error:
             _refuse_syntax(text, str(error))
-    return entries_of(document, tuple(_lines_of(text)))
 
 
 def entries_of(
@@ -201,7 +208,7 @@ def _plain_line(line: str) -> str:
     return line.translate(_QUOTES)
 
 
-def _lines_of(text: str) -> Iterator[tuple[str, dict[str, int]]]:
+def table_lines(text: str) -> Iterator[tuple[str, dict[str, int]]]:
     """Yield each table's name and the line numbers of its fields. Fields before the first table are
     yielded under an empty name.
     """
