@@ -1,8 +1,8 @@
 """The history of one account in one asset: hourly and daily totals, recent payments, and
 counterparties.
 
-Every collection is bounded; a typical synthetic account takes 7 kB of memory. All times are block
-times. The 24-hour window has 25 buckets and the 30-day window has 31, so that nothing expires
+Every collection is bounded; all times are block times.
+The 24-hour window has 25 buckets and the 30-day window has 31, so that nothing expires
 early. `services.fraud.features` compares payments with this history.
 """
 
@@ -17,6 +17,8 @@ DAY_MS: Final = 24 * HOUR_MS
 
 HOURS: Final = 25
 DAYS: Final = 31
+WEEK_DAYS: Final = 8
+"""Daily totals that cover a week: today and the seven days before it."""
 LAST_MAX: Final = 32
 """Number of recent payments stored individually. Counts derived from them saturate at this
 value.
@@ -59,6 +61,15 @@ class Sent(Struct, array_like=True, frozen=True, gc=False):
     """Whether the amount was at or just below the per-payment limit."""
 
 
+class PairTotals(Struct, array_like=True, frozen=True, gc=False):
+    """The settled payments from one payer to one payee, on one day or since that day."""
+
+    day: int
+    payments: int
+    sum_minor: int
+    greatest_minor: int
+
+
 class AccountActivity(Struct, array_like=True, gc=False):
     """The payment history of one account in one asset."""
 
@@ -73,6 +84,13 @@ class AccountActivity(Struct, array_like=True, gc=False):
     sent: list[Sent] = field(default_factory=list)
     payees: Counterparties = field(default_factory=dict)
     payers: Counterparties = field(default_factory=dict)
+    pairs: dict[bytes, tuple[PairTotals, ...]] = field(default_factory=dict)
+    """Daily totals of the last 30 days by payee, with the most recently paid payee last."""
+    received: list[tuple[int, int]] = field(default_factory=list)
+    """Time and amount of the last `LAST_MAX` incoming payments."""
+    idle_ms: int = 0
+    """Length of the period without payments that ended at `woke_ms`."""
+    woke_ms: int = 0
 
     def copy(self) -> "AccountActivity":
         """Return a copy that can be modified independently."""
@@ -83,6 +101,8 @@ class AccountActivity(Struct, array_like=True, gc=False):
             sent=list(self.sent),
             payees=dict(self.payees),
             payers=dict(self.payers),
+            pairs=dict(self.pairs),
+            received=list(self.received),
         )
 
     def buckets_at(self, time_ms: int) -> tuple[Bucket, Bucket]:
@@ -105,6 +125,45 @@ class AccountActivity(Struct, array_like=True, gc=False):
         """
         today = time_ms // DAY_MS
         return _sum(bucket for day, bucket in self.days.items() if today - DAYS < day < today)
+
+    def week_until(self, time_ms: int) -> Bucket:
+        """Return the totals for today and the seven days before it."""
+        today = time_ms // DAY_MS
+        return _sum(bucket for day, bucket in self.days.items() if day > today - WEEK_DAYS)
+
+    def paid_to(self, payee: bytes, time_ms: int, days: int) -> PairTotals:
+        """Return the totals paid to a payee on the last `days` days, including today."""
+        first = time_ms // DAY_MS - days + 1
+        payments = sum_minor = greatest_minor = 0
+        for each in self.pairs.get(payee, ()):
+            if each.day >= first:
+                payments += each.payments
+                sum_minor += each.sum_minor
+                greatest_minor = max(greatest_minor, each.greatest_minor)
+        return PairTotals(first, payments, min(sum_minor, SUM_MAX), greatest_minor)
+
+    def remember_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
+        """Add a settled payment to the pair's daily totals, and discard expired totals."""
+        today, before = time_ms // DAY_MS, self.paid_to(payee, time_ms, 1)
+        earlier = [each for each in self.pairs.pop(payee, ()) if today - DAYS < each.day < today]
+        totals = PairTotals(
+            today,
+            before.payments + 1,
+            min(before.sum_minor + amount_minor, SUM_MAX),
+            max(before.greatest_minor, amount_minor),
+        )
+        self.pairs[payee] = (*earlier, totals)
+        while True:
+            oldest = next(iter(self.pairs))
+            if len(self.pairs) <= KNOWN_MAX and self.pairs[oldest][-1].day > today - DAYS:
+                return
+            del self.pairs[oldest]
+
+    def remember_received(self, time_ms: int, amount_minor: int) -> None:
+        """Add an incoming payment to the recent ones, dropping the oldest if the list is full."""
+        self.received.append((time_ms, amount_minor))
+        if len(self.received) > LAST_MAX:
+            del self.received[0]
 
     def remember_sent(self, sent: Sent) -> None:
         """Add a payment to the list of recent payments, dropping the oldest if the list is full."""

@@ -10,6 +10,7 @@ from typing import Final
 
 from tallystick.services.books.store.fraud_tables import Reason
 from tallystick.services.fraud.features import NAMES, UNKNOWN, Features
+from tallystick.services.fraud.payment_record import CustomerKind
 
 REASONS_MAX: Final = 5
 
@@ -142,25 +143,102 @@ def _back(seen: Features) -> str:
     )
 
 
+def _threshold(seen: Features) -> str:
+    if seen.near_threshold_week >= 2:
+        return f"{seen.near_threshold_week} payments just below the legal threshold within a week"
+    if seen.amount_of_threshold >= 10:
+        return f"the amount is {seen.amount_of_threshold} % of the legal threshold"
+    return ""
+
+
+def _outflow(seen: Features) -> str:
+    share = seen.out_week_of_threshold
+    if share < max(25, 2 * seen.amount_of_threshold):
+        return ""
+    return f"the payer sent {share} % of the legal threshold within a week"
+
+
+def _inflow(seen: Features) -> str:
+    if seen.new_payers_week >= 2:
+        return f"the payer received funds from {seen.new_payers_week} new payers within a week"
+    share = seen.in_week_of_threshold
+    return f"the payer received {share} % of the legal threshold within a week" * (share >= 50)
+
+
+def _pair(seen: Features) -> str:
+    if not seen.pair_payments_month:
+        return ""
+    text = (
+        f"{seen.pair_payments_month + 1} payments to this payee within 30 days make up "
+        f"{seen.pair_share_month} % of the payer's outflow"
+    )
+    return text + ", and this one is the largest" * (seen.amount_of_pair_greatest > 100)
+
+
+def _kinds(seen: Features) -> str:
+    if seen.payee_kind != CustomerKind.PERSON:
+        return ""
+    if seen.payer_kind == CustomerKind.BUSINESS:
+        return "a business is paying a personal account"
+    return "the payee is a personal account"
+
+
+def _dormant(seen: Features) -> str:
+    days = seen.dormant_days
+    return f"the payer's account was unused for {days} days until recently" * (days >= 14)
+
+
+def _payee_week(seen: Features) -> str:
+    if (near := seen.payee_near_threshold_week) >= 2:
+        return f"the payee received {near} payments just below the legal threshold within a week"
+    if (new := seen.payee_new_payers_week) >= 2:
+        return f"the payee received funds from {new} new payers within a week"
+    days = seen.payee_dormant_days
+    return f"the payee's account was unused for {days} days until recently" * (days >= 14)
+
+
+_PAIR: Final = (
+    "pair_payments_week",
+    "pair_payments_month",
+    "pair_week_of_threshold",
+    "pair_month_of_threshold",
+    "pair_share_month",
+    "amount_of_pair_greatest",
+)
+_PAYEE_WEEK: Final = (
+    "payee_near_threshold_week",
+    "payee_in_day_of_threshold",
+    "payee_in_week_of_threshold",
+    "payee_new_payers_week",
+    "payee_payers_month",
+    "payee_dormant_days",
+)
 _TOPICS: Final[tuple[tuple[tuple[str, ...], Callable[[Features], str]], ...]] = (
     (("sent_hour", "sent_day", "sent_usual"), _speed),
     (("new_payees_hour", "new_payees_day", "new_payees_month"), _new_payees),
-    (("payee_known_days",), _payee),
+    (("payee_known_days", "pair_age_hours"), _payee),
     (("amount_of_usual", "amount_of_greatest"), _amount),
     (("amount_of_limit", "just_below_day"), _limit),
     (("same_amount_day",), _same),
-    (("passed_on", "minutes_since_got"), _passes_on),
+    (("passed_on", "minutes_since_got", "passed_on_week", "amount_of_last_received"), _passes_on),
     (("payers_day",), _gathers),
     (("payer_days", "silent_days"), _payer_past),
     (("payee_payers_day", "payee_new_payers_day"), _payee_gathers),
-    (("payee_passed_on", "payee_payees_day"), _payee_passes_on),
+    (("payee_passed_on", "payee_payees_day", "payee_passed_on_week"), _payee_passes_on),
     (("payee_days",), _payee_past),
     (("refused_day",), _refused),
     (("payees_day",), _spread),
-    (("comes_back",), _back),
+    (("comes_back", "pair_returned_month"), _back),
+    (("amount_of_threshold", "near_threshold_day", "near_threshold_week"), _threshold),
+    (("out_day_of_threshold", "out_week_of_threshold"), _outflow),
+    (("in_day_of_threshold", "in_week_of_threshold", "new_payers_week"), _inflow),
+    (_PAIR, _pair),
+    (("payer_kind", "payee_kind"), _kinds),
+    (("dormant_days",), _dormant),
+    (_PAYEE_WEEK, _payee_week),
 )
 """Groups of related features, each with the function that turns the group into one reason."""
-_OF_PAYEE: Final = (_payee_gathers, _payee_passes_on, _payee_past)
+_OF_PAYEE: Final = (_payee_gathers, _payee_passes_on, _payee_past, _payee_week, _kinds)
 
 
 def _often(in_100_days: int) -> str:

@@ -4,8 +4,9 @@ Live scoring, training and replay share this implementation. Its only inputs are
 order and block times, so the same payments always yield the same features, regardless of batching
 or restarts (see `PaymentHistory.dump`).
 
-Amounts are compared with the account's own history and limit, never with a fixed sum. Features
-therefore mean the same in every asset, and a model cannot memorize amounts. Deciding what is
+Amounts are compared with the account's own history, its limit and the asset's legal threshold,
+never with a fixed sum, so features mean the same in every asset. A new version only appends
+features: the earlier ones keep their values, and earlier models keep their scores. Deciding what is
 suspicious is left to `services.fraud.models`.
 """
 
@@ -13,7 +14,8 @@ from collections import OrderedDict
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.services.fraud.account_profile import (
@@ -21,6 +23,7 @@ from tallystick.services.fraud.account_profile import (
     DAYS,
     HOUR_MS,
     SUM_MAX,
+    WEEK_DAYS,
     AccountActivity,
     Sent,
     counterparties_since,
@@ -29,8 +32,8 @@ from tallystick.services.fraud.account_profile import (
 )
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
-VERSION: Final = 1
-"""Version of the feature set. A model can be used only with the version that it was trained on."""
+VERSION: Final = 2
+"""The latest version of the feature set. A model reads the version that it was trained on."""
 
 UNKNOWN: Final = -1
 """Feature value used when there is no history to compare with."""
@@ -42,6 +45,17 @@ HISTORIES_MAX: Final = 2_000_000
 """Maximum number of (account, asset) histories in memory. The longest inactive is evicted first."""
 JUST_BELOW_PERCENT: Final = 90
 """A payment of at least this percentage of the limit counts as "just below" the limit."""
+NEAR_THRESHOLD_PERCENT: Final = 80
+"""A payment from this percentage of the legal threshold up to, but excluding, the threshold counts
+as "near" it.
+"""
+WEEK_MS: Final = 7 * DAY_MS
+
+
+class HistoryOutdated(Exception):
+    """Raised when a history that was saved with an earlier feature version lacks data that is now
+    required. The caller must rebuild the history from the ledger.
+    """
 
 
 class Features(Struct, frozen=True, array_like=True, gc=False):
@@ -96,8 +110,66 @@ class Features(Struct, frozen=True, array_like=True, gc=False):
     comes_back: int
     """1 if the payee has paid the payer in the last day, else 0."""
 
+    # Version 2. A "week" or "month" of sums includes today. Features that refer to the threshold
+    # are `UNKNOWN` (percentages) or 0 (counts) if the asset has no legal threshold.
+    payer_kind: int = UNKNOWN
+    """The payer's `CustomerKind`: 0 for a person, 1 for a business, or `UNKNOWN`."""
+    payee_kind: int = UNKNOWN
+    amount_of_threshold: int = UNKNOWN
+    """The amount as a percentage of the legal threshold."""
+    near_threshold_day: int = 0
+    """Number of payments near the threshold in the last day, among this one and the payer's last
+    32.
+    """
+    near_threshold_week: int = 0
+    payee_near_threshold_week: int = 0
+    """The same count among this payment and the last 32 that the payee received."""
+    out_day_of_threshold: int = UNKNOWN
+    """The payer's outflow, including this payment, as a percentage of the threshold."""
+    out_week_of_threshold: int = UNKNOWN
+    in_day_of_threshold: int = UNKNOWN
+    """The payer's inflow as a percentage of the threshold."""
+    in_week_of_threshold: int = UNKNOWN
+    payee_in_day_of_threshold: int = UNKNOWN
+    """The payee's inflow, including this payment, as a percentage of the threshold."""
+    payee_in_week_of_threshold: int = UNKNOWN
+    pair_age_hours: int = 0
+    """Hours since the payer first paid this payee; 0 for the first payment."""
+    pair_payments_week: int = 0
+    """Number of earlier payments from the payer to this payee."""
+    pair_payments_month: int = 0
+    pair_week_of_threshold: int = UNKNOWN
+    """The sum paid to this payee, including this payment, as a percentage of the threshold."""
+    pair_month_of_threshold: int = UNKNOWN
+    pair_share_month: int = 0
+    """The same sum as a percentage of the payer's outflow."""
+    amount_of_pair_greatest: int = UNKNOWN
+    """The amount as a percentage of the largest payment to this payee in the last month."""
+    pair_returned_month: int = 0
+    """What the payee paid the payer, as a percentage of the sum paid to the payee."""
+    passed_on_week: int = UNKNOWN
+    """The payer's outflow, including this payment, as a percentage of inflow."""
+    amount_of_last_received: int = UNKNOWN
+    """The amount as a percentage of the payer's latest incoming payment."""
+    new_payers_week: int = 0
+    """Number of accounts that paid the payer for the first time in the last week."""
+    payee_new_payers_week: int = 0
+    payee_payers_month: int = 0
+    payee_passed_on_week: int = UNKNOWN
+    dormant_days: int = 0
+    """Days for which the payer's account neither sent nor received a payment, if that period ends
+    now or ended in the last week. Unlike `silent_days`, it is not limited to 93 days.
+    """
+    payee_dormant_days: int = 0
+
 
 NAMES: Final = Features.__struct_fields__
+NAMES_BY_VERSION: Final = {1: NAMES[: NAMES.index("payer_kind")], 2: NAMES}
+
+
+def values_in(features: Features, version: int) -> tuple[int, ...]:
+    """Return the values of the features that exist in a version, in the order of `NAMES`."""
+    return astuple(features)[: len(NAMES_BY_VERSION[version])]
 
 
 class PaymentHistory:
@@ -109,6 +181,15 @@ class PaymentHistory:
         self.time_ms = 0
         self._pasts: OrderedDict[bytes, AccountActivity] = OrderedDict()
         """Histories by account and asset, with the most recently active last."""
+        self._expired: OrderedDict[bytes, int] = OrderedDict()
+        """Time of the last payment of each evicted history, from which dormancy is measured."""
+        self.version = VERSION
+        """The latest feature version that this history can compute correctly."""
+
+    def require(self, version: int) -> None:
+        """Raise `HistoryOutdated` unless this history can compute the features of `version`."""
+        if self.version < version:
+            raise HistoryOutdated
 
     def __len__(self) -> int:
         return len(self._pasts)
@@ -123,9 +204,7 @@ class PaymentHistory:
             now=payment.time_ms,
             before=self.time_ms,
         )
-        payer = self._past(payment.payer, payment)
-        payee = self._past(payment.payee, payment)
-        return _compare(payment, payer, payee)
+        return self.features_after(self, payment)
 
     def take(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
@@ -152,6 +231,8 @@ class PaymentHistory:
         past = self._past(payment.payer, payment)
         if past is not None:
             found._pasts[_key(payment.payer, payment)] = past.copy()
+        elif (last_ms := self._last_ms(payment.payer, payment)) is not None:
+            found._expired[_key(payment.payer, payment)] = last_ms
         return found
 
     def features_after(self, part: "PaymentHistory", payment: ObservedPayment) -> Features:
@@ -161,7 +242,11 @@ class PaymentHistory:
         The copy comes from the method `part`.
         """
         return _compare(
-            payment, part._past(payment.payer, payment), self._past(payment.payee, payment)
+            payment,
+            part._past(payment.payer, payment),
+            self._past(payment.payee, payment),
+            part._idle_ms(payment.payer, payment),
+            self._idle_ms(payment.payee, payment),
         )
 
     def forget_payee(self, payment: ObservedPayment) -> None:
@@ -173,21 +258,22 @@ class PaymentHistory:
 
     def dump(self) -> bytes:
         """Serialize the payment history, so that it can be loaded after a restart."""
-        return _ENCODER.encode(_Dump(VERSION, self.position, self.time_ms, dict(self._pasts)))
+        pasts, expired = dict(self._pasts), dict(self._expired)
+        return _ENCODER.encode(_Dump(self.version, self.position, self.time_ms, pasts, expired))
 
     @classmethod
     def restored(cls, dumped: bytes) -> "PaymentHistory":
         """Load a payment history that `dump` serialized.
 
         Raises:
-            OperationalError: The data is invalid or has another feature version. The caller must
+            OperationalError: The data is invalid or has an unknown feature version. The caller must
                 then reread the ledger.
         """
         try:
             dump = _DECODER.decode(dumped)
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
-        if dump.version != VERSION:
+        if dump.version not in NAMES_BY_VERSION:
             raise OperationalError(
                 f"the saved payment history has feature version {dump.version}, but this "
                 f"release uses version {VERSION}"
@@ -195,6 +281,7 @@ class PaymentHistory:
         memory = cls()
         memory.position, memory.time_ms = dump.position, dump.time_ms
         memory._pasts = OrderedDict(dump.pasts)
+        memory._expired, memory.version = OrderedDict(dump.expired), dump.version
         return memory
 
     def _past(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
@@ -203,10 +290,31 @@ class PaymentHistory:
             None if found is None or payment.time_ms - found.last_ms > HISTORY_EXPIRY_MS else found
         )
 
+    def _last_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
+        key = _key(account, payment)
+        past = self._pasts.get(key)
+        return self._expired.get(key) if past is None else past.last_ms
+
+    def _idle_ms(self, account: bytes, payment: ObservedPayment) -> int:
+        """Return the length of the account's idle period that ends now or, if it is longer, of the
+        one recorded in the last week.
+        """
+        last_ms = self._last_ms(account, payment)
+        idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
+        past = self._pasts.get(_key(account, payment))
+        if past is not None and past.woke_ms > payment.time_ms - WEEK_MS:
+            return max(idle_ms, past.idle_ms)
+        return idle_ms
+
     def _touched(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
         past = self._past(account, payment) or AccountActivity(payment.time_ms, payment.time_ms)
+        last_ms = self._last_ms(account, payment)
+        idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
+        if idle_ms > past.idle_ms or past.woke_ms <= payment.time_ms - WEEK_MS:
+            past.idle_ms, past.woke_ms = idle_ms, payment.time_ms
         past.last_ms = payment.time_ms
         key = _key(account, payment)
+        self._expired.pop(key, None)
         self._pasts[key] = past
         self._pasts.move_to_end(key)
         return past
@@ -218,7 +326,9 @@ class PaymentHistory:
             is_old = self.time_ms - self._pasts[key].last_ms > HISTORY_EXPIRY_MS
             if not is_old and len(self._pasts) <= HISTORIES_MAX:
                 return
-            del self._pasts[key]
+            self._expired[key] = self._pasts.pop(key).last_ms
+            if len(self._expired) > HISTORIES_MAX:
+                self._expired.popitem(last=False)
 
 
 def _key(account: bytes, payment: ObservedPayment) -> bytes:
@@ -230,6 +340,7 @@ class _Dump(Struct, array_like=True):
     position: int
     time_ms: int
     pasts: dict[bytes, AccountActivity]
+    expired: dict[bytes, int] = field(default_factory=dict)
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -266,6 +377,8 @@ def _record_transfer(
         bucket.greatest_minor = max(bucket.greatest_minor, payment.amount_minor)
     for bucket in payee.buckets_at(payment.time_ms):
         bucket.in_minor = min(bucket.in_minor + payment.amount_minor, SUM_MAX)
+    payer.remember_paid(payment.payee, payment.time_ms, payment.amount_minor)
+    payee.remember_received(payment.time_ms, payment.amount_minor)
     payee.last_got_ms = payment.time_ms
     record_counterparty(payee.payers, payment.payer, payment.time_ms)
 
@@ -275,7 +388,11 @@ _NONE: Final = AccountActivity(0, 0)
 
 
 def _compare(
-    payment: ObservedPayment, payer: AccountActivity | None, payee: AccountActivity | None
+    payment: ObservedPayment,
+    payer: AccountActivity | None,
+    payee: AccountActivity | None,
+    payer_idle_ms: int,
+    payee_idle_ms: int,
 ) -> Features:
     now, amount = payment.time_ms, payment.amount_minor
     own, theirs = payer or _NONE, payee or _NONE
@@ -312,7 +429,60 @@ def _compare(
         payee_passed_on=_percent(their_day.out_minor, their_day.in_minor),
         payee_days=_days(theirs.first_ms, now) if payee else UNKNOWN,
         comes_back=int(back is not None and back[1] > now - DAY_MS),
+        payer_kind=int(payment.payer_kind),
+        payee_kind=int(payment.payee_kind),
+        out_day_of_threshold=_percent(day.out_minor + amount, payment.threshold_minor),
+        in_day_of_threshold=_percent(day.in_minor, payment.threshold_minor),
+        payee_in_day_of_threshold=_percent(their_day.in_minor + amount, payment.threshold_minor),
+        pair_age_hours=0 if pair is None else (now - pair[0]) // HOUR_MS,
+        dormant_days=payer_idle_ms // DAY_MS,
+        payee_dormant_days=payee_idle_ms // DAY_MS,
+        **_compare_weeks(payment, own, theirs, month.out_minor),
     )
+
+
+def _compare_weeks(
+    payment: ObservedPayment, payer: AccountActivity, payee: AccountActivity, month_out_minor: int
+) -> dict[str, int]:
+    """Return the features that look back a week or a month, by name.
+
+    `month_out_minor` is the payer's outflow in the 30 days before today.
+    """
+    now, amount, threshold = payment.time_ms, payment.amount_minor, payment.threshold_minor
+    week, their_week = payer.week_until(now), payee.week_until(now)
+    pair_week = payer.paid_to(payment.payee, now, WEEK_DAYS)
+    pair_month = payer.paid_to(payment.payee, now, DAYS)
+    pair_minor = pair_month.sum_minor + amount
+    today = payer.days.get(now // DAY_MS)
+    out_minor = month_out_minor + (today.out_minor if today else 0) + amount
+    near = range(-(-threshold * NEAR_THRESHOLD_PERCENT // 100), threshold)
+    sent_near = [each.time_ms for each in payer.sent if each.amount_minor in near]
+    got_near = [time_ms for time_ms, minor in payee.received if minor in near]
+    is_near, week_ago = amount in near, now - WEEK_MS
+    return {
+        "amount_of_threshold": _percent(amount, threshold),
+        "near_threshold_day": sum(each > now - DAY_MS for each in sent_near) + is_near,
+        "near_threshold_week": sum(each > week_ago for each in sent_near) + is_near,
+        "payee_near_threshold_week": sum(each > week_ago for each in got_near) + is_near,
+        "out_week_of_threshold": _percent(week.out_minor + amount, threshold),
+        "in_week_of_threshold": _percent(week.in_minor, threshold),
+        "payee_in_week_of_threshold": _percent(their_week.in_minor + amount, threshold),
+        "pair_payments_week": pair_week.payments,
+        "pair_payments_month": pair_month.payments,
+        "pair_week_of_threshold": _percent(pair_week.sum_minor + amount, threshold),
+        "pair_month_of_threshold": _percent(pair_minor, threshold),
+        "pair_share_month": _percent(pair_minor, out_minor),
+        "amount_of_pair_greatest": _percent(amount, pair_month.greatest_minor),
+        "pair_returned_month": _percent(
+            payee.paid_to(payment.payer, now, DAYS).sum_minor, pair_minor
+        ),
+        "passed_on_week": _percent(week.out_minor + amount, week.in_minor),
+        "amount_of_last_received": _percent(amount, payer.received[-1][1] if payer.received else 0),
+        "new_payers_week": new_counterparties_since(payer.payers, week_ago, payer.first_ms),
+        "payee_new_payers_week": new_counterparties_since(payee.payers, week_ago, payee.first_ms),
+        "payee_payers_month": counterparties_since(payee.payers, now - (DAYS - 1) * DAY_MS),
+        "payee_passed_on_week": _percent(their_week.out_minor, their_week.in_minor),
+    }
 
 
 def _is_just_below(payment: ObservedPayment) -> bool:

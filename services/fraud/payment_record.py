@@ -8,6 +8,15 @@ from typing import Final
 from msgspec import Struct
 
 NO_LIMIT: Final = 0
+NO_THRESHOLD: Final = 0
+
+
+class CustomerKind(IntEnum):
+    """Whether an account belongs to a natural person or to a business."""
+
+    UNKNOWN = -1
+    PERSON = 0
+    BUSINESS = 1
 
 
 class PaymentResult(IntEnum):
@@ -54,6 +63,10 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """The last 8 bytes of the transaction digest, as stored in the books database. Used to
     recognize a payment that was scored before it was ordered.
     """
+    threshold_minor: int = NO_THRESHOLD
+    """The legal reporting threshold of the asset at that time, or `NO_THRESHOLD`."""
+    payer_kind: CustomerKind = CustomerKind.UNKNOWN
+    payee_kind: CustomerKind = CustomerKind.UNKNOWN
 
 
 class LabelledPayment(Struct, frozen=True, gc=False):

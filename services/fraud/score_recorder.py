@@ -17,6 +17,7 @@ from sqlalchemy import Connection, delete, func, insert, select
 from tallystick.services.books.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
+from tallystick.services.fraud.features import values_in
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -69,7 +70,8 @@ class ScoreDigest:
         position.
         """
         for each in scores:
-            self._digest.update(_ENCODER.encode((each.payment.position, each.features, each.score)))
+            values = values_in(each.features, each.model.feature_version)
+            self._digest.update(_ENCODER.encode((each.payment.position, values, each.score)))
             self.payments += 1
         self.until = until
 

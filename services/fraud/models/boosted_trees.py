@@ -3,19 +3,27 @@ Loading a model never executes code from it.
 """
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final
 
 import lightgbm
 import numpy as np
-from msgspec.structs import astuple
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.drift import FeatureDistributions
-from tallystick.services.fraud.features import NAMES, Features
+from tallystick.services.fraud.features import NAMES, NAMES_BY_VERSION, Features
 from tallystick.services.fraud.models.score_scale import Scale
 
 _RAW: Final = 1_000
 """Raw outputs are rounded to thousandths, because the last bits can differ between processors."""
+
+INPUTS: Final = {
+    1: NAMES_BY_VERSION[1],
+    2: tuple(name for name in NAMES_BY_VERSION[2] if name != "amount_of_limit"),
+}
+"""The features that a model reads, by feature version. Version 2 measures amounts against the
+legal threshold instead of the account's limit, which differs between banks.
+"""
 
 Rows = Sequence[Features]
 
@@ -34,6 +42,8 @@ class TrainedTrees:
         """The feature distributions of the training data."""
         self._scale = scale
         self._booster = booster_of(text)
+        self._inputs = tuple(self._booster.feature_name())
+        self.feature_version = next(key for key, names in INPUTS.items() if names == self._inputs)
 
     def score(self, features: Features) -> int:
         """Return the payment's score in basis points."""
@@ -41,14 +51,20 @@ class TrainedTrees:
 
     def scores(self, rows: Rows) -> list[int]:
         """Return the score of each row, in basis points."""
-        return [self._scale.score(raw) for raw in raw_scores(self._booster, rows)]
+        return [self._scale.score(raw) for raw in self.raw_scores(rows)]
+
+    def raw_scores(self, rows: Rows) -> list[int]:
+        """Return the uncalibrated output for each row, which has fewer ties than the score."""
+        return raw_scores(self._booster, rows, self._inputs)
 
     def weights(self, features: Features) -> Sequence[float]:
         """Return each feature's contribution to the raw output (TreeSHAP, Lundberg and Lee
         2017).
         """
-        parts = self._booster.predict(table([features]), pred_contrib=True, num_threads=1)
-        return [float(each) for each in np.asarray(parts)[0][:-1]]
+        row = table([features], self._inputs)
+        parts = np.asarray(self._booster.predict(row, pred_contrib=True, num_threads=1))[0]
+        by_name = dict(zip(self._inputs, parts[:-1], strict=True))
+        return [float(by_name.get(name, 0)) for name in NAMES]
 
 
 def booster_of(text: str) -> lightgbm.Booster:
@@ -57,23 +73,23 @@ def booster_of(text: str) -> lightgbm.Booster:
         booster = lightgbm.Booster(model_str=text)
     except lightgbm.basic.LightGBMError as error:
         raise OperationalError(f"LightGBM cannot load this model: {error}") from None
-    if tuple(booster.feature_name()) != NAMES:
+    if tuple(booster.feature_name()) not in INPUTS.values():
         raise OperationalError(
             "the model was trained on different features than this release computes"
         )
     return booster
 
 
-def raw_scores(booster: lightgbm.Booster, rows: Rows) -> list[int]:
+def raw_scores(booster: lightgbm.Booster, rows: Rows, inputs: Sequence[str]) -> list[int]:
     """Return the raw model output for each payment, in thousandths. Higher values are more
     anomalous.
     """
     if not rows:
         return []
-    found = booster.predict(table(rows), raw_score=True, num_threads=1)
+    found = booster.predict(table(rows, inputs), raw_score=True, num_threads=1)
     return [round(float(each) * _RAW) for each in np.asarray(found)]
 
 
-def table(rows: Rows) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
-    """Return the features as a matrix for LightGBM, with one row per payment."""
-    return np.array([astuple(row) for row in rows], dtype=np.float64)
+def table(rows: Rows, inputs: Sequence[str]) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
+    """Return the named features as a matrix for LightGBM, with one row per payment."""
+    return np.array(list(map(attrgetter(*inputs), rows)), dtype=np.float64)

@@ -18,7 +18,7 @@ from msgspec import Struct
 from river.anomaly import HalfSpaceTrees
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.features import NAMES, PERCENT_MAX, VERSION, Features
+from tallystick.services.fraud.features import NAMES, PERCENT_MAX, Features
 from tallystick.services.fraud.models.score_scale import Scale, scale_of
 
 READS: Final = ("amount_of_limit", "new_payees_day", "just_below_day", "same_amount_day")
@@ -39,7 +39,8 @@ LEARNED_PER_S: Final = 10
 erase what they have learned, and uses little CPU.
 """
 SEED: Final = 20_111
-_SETTINGS: Final = (VERSION, READS, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
+FEATURE_VERSION: Final = 1
+_SETTINGS: Final = (FEATURE_VERSION, READS, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
 DIGEST: Final = sha256(msgspec.msgpack.encode(("half-space trees", *_SETTINGS))).digest()
 
 _RAW: Final = 1_000_000
@@ -52,6 +53,7 @@ class OnlineTrees:
     """Unsupervised anomaly model based on half-space trees. Implements `score_scale.Model`."""
 
     digest = DIGEST
+    feature_version = FEATURE_VERSION
 
     def __init__(self) -> None:
         self._trees: Any = HalfSpaceTrees(

@@ -17,7 +17,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.drift import FeatureDistributions
-from tallystick.services.fraud.features import VERSION
+from tallystick.services.fraud.features import NAMES_BY_VERSION, VERSION
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.score_scale import Scale
 from tallystick.services.fraud.models.training import TrainingResult
@@ -52,7 +52,7 @@ def save_model(
 ) -> str:
     """Write a model's directory and return its name. Identical models get the same directory."""
     about = ModelMetadata(
-        VERSION,
+        trained.feature_version,
         trained.scale,
         trained.data,
         source,
@@ -89,10 +89,10 @@ def load_model(models: Path, name: str) -> TrainedTrees:
         text = files[TREES].decode()
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise OperationalError(f"{models / name}: {error}") from None
-    if about.features != VERSION:
+    if about.features not in NAMES_BY_VERSION:
         raise OperationalError(
             f"{models / name} was trained on feature version {about.features}, but this "
-            f"release uses version {VERSION}; retrain the model"
+            f"release supports versions 1 to {VERSION}; upgrade Tallystick or retrain the model"
         )
     return TrainedTrees(text, about.scale, bytes.fromhex(name), about.spread)
 

@@ -52,6 +52,10 @@ class Model(Protocol):
         always gives the same scores.
         """
 
+    @property
+    def feature_version(self) -> int:
+        """The version of the features that the model reads."""
+
     def score(self, features: Features) -> int | None:
         """Return the score in basis points, or None if the model has not seen enough data yet."""
 

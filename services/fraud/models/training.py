@@ -17,8 +17,8 @@ from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.drift import FeatureDistributions, feature_distributions
-from tallystick.services.fraud.features import NAMES
-from tallystick.services.fraud.models.boosted_trees import raw_scores, table
+from tallystick.services.fraud.features import VERSION, values_in
+from tallystick.services.fraud.models.boosted_trees import INPUTS, raw_scores, table
 from tallystick.services.fraud.models.score_scale import Scale, scale_of
 from tallystick.services.fraud.training_examples import Example
 
@@ -56,9 +56,10 @@ class TrainingResult(Struct, frozen=True):
     examples: int
     fraud: int
     spread: FeatureDistributions
+    feature_version: int
 
 
-def train(examples: Sequence[Example]) -> TrainingResult:
+def train(examples: Sequence[Example], feature_version: int = VERSION) -> TrainingResult:
     """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
     data.
     """
@@ -85,23 +86,32 @@ def train(examples: Sequence[Example]) -> TrainingResult:
         raise OperationalError(
             "cannot train: the first three quarters of the payments contain no fraud"
         )
-    text = lightgbm.train(SETTINGS, _dataset(learn), ROUNDS).model_to_string()
+    inputs = INPUTS[feature_version]
+    text = lightgbm.train(SETTINGS, _dataset(learn, inputs), ROUNDS).model_to_string()
     ordinary = [each.features for each in check if not each.is_fraud]
     if not ordinary:
         raise OperationalError(
             "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
         )
-    scale = scale_of(raw_scores(lightgbm.Booster(model_str=text), ordinary))
+    scale = scale_of(raw_scores(lightgbm.Booster(model_str=text), ordinary, inputs))
     return TrainingResult(
-        text, scale, digest_of(examples), len(examples), fraud, feature_distributions(ordinary)
+        text,
+        scale,
+        digest_of(examples, feature_version),
+        len(examples),
+        fraud,
+        feature_distributions(ordinary),
+        feature_version,
     )
 
 
-def digest_of(examples: Sequence[Example]) -> str:
+def digest_of(examples: Sequence[Example], feature_version: int = VERSION) -> str:
     """Return the SHA-256 of the examples, which identifies a model's training data."""
     digest = sha256()
     for each in examples:
-        digest.update(msgspec.msgpack.encode(each))
+        values = values_in(each.features, feature_version)
+        row = each.time_ms, each.payer, values, each.pattern, each.is_judged
+        digest.update(msgspec.msgpack.encode(row))
     return digest.hexdigest()
 
 
@@ -112,10 +122,10 @@ def _is_held_out(example: Example) -> bool:
     return bool(sha256(example.payer).digest()[0] & 1)
 
 
-def _dataset(examples: Sequence[Example]) -> lightgbm.Dataset:
+def _dataset(examples: Sequence[Example], inputs: Sequence[str]) -> lightgbm.Dataset:
     return lightgbm.Dataset(
-        table([each.features for each in examples]),
+        table([each.features for each in examples], inputs),
         np.array([each.is_fraud for each in examples], dtype=np.float64),
-        feature_name=list(NAMES),
+        feature_name=list(inputs),
         params=SETTINGS,
     )
