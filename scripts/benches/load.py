@@ -21,6 +21,7 @@ from typing import Any
 import aiohttp
 import uvloop
 
+from benches.connection_pool import ConnectionPool
 from benches.grown_ledger import accounts_of, signers
 from localnet.bulk_client import (
     FINAL,
@@ -36,6 +37,7 @@ from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.proofs.receipts import BUNDLE, receipt_of
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.ids import AccountId
+from tallystick.server.process.supervisor import tune_collector
 from tallystick.wallet.keys.signers import LocalSigner
 
 SENDERS_PER_BANK = 50
@@ -43,6 +45,8 @@ CONNECTIONS = 256
 """Connections per node. This equals the node's limit on waiting calls per principal, so that the
 node, not this client, limits a flood.
 """
+PACED_CONNECTIONS = 8
+"""Connections per bank that are opened before latency is measured."""
 RETRY_S = 0.05
 """How long the client waits after a refusal before it submits more."""
 FUNDS_MINOR = 1_000_000
@@ -51,11 +55,13 @@ ASSET = "USD"
 
 
 class Bank:
-    """One bank's accounts, its presigned payments, and the client for its node."""
+    """One bank's accounts, its presigned payments, and the clients for its node."""
 
-    def __init__(self, name: str, client: NodeClient) -> None:
+    def __init__(self, name: str, client: NodeClient, pool: ConnectionPool) -> None:
         self.name = name
         self.client = client
+        self.pool = pool
+        """The client for throughput and latency measurements, where its own cost matters."""
         self.signers = [LocalSigner.generate() for _ in range(SENDERS_PER_BANK)]
         self.accounts: list[AccountId] = []
         self.ready: deque[bytes] = deque()
@@ -117,7 +123,11 @@ class Load:
         self.press = TransactionFactory.of(network)
         self.network = network
         self.banks = [
-            Bank(name, NodeClient.to(network, node, name, CONNECTIONS))
+            Bank(
+                name,
+                NodeClient.to(network, node, name, CONNECTIONS),
+                ConnectionPool.to(network, node, name),
+            )
             for name, node in placed(network)
         ]
         self._dice = random.Random(7)
@@ -180,6 +190,16 @@ class Load:
                 bank.ready.append(self._fresh(bank))
         return {"signed": count, "seconds": time.monotonic() - began}
 
+    async def stock(self, count: int) -> dict[str, Any]:
+        """Sign as many payments as are needed for every bank to have its share of `count`."""
+        fewest = min(len(bank.ready) for bank in self.banks)
+        return self.sign(max(0, count - fewest * len(self.banks)))
+
+    async def connect(self, count: int) -> dict[str, Any]:
+        """Open `count` connections for each bank."""
+        await asyncio.gather(*[bank.pool.open(count) for bank in self.banks])
+        return {}
+
     def _fresh(self, bank: Bank) -> bytes:
         """Sign a new payment from a random account of `bank` to any other account."""
         at = self._dice.randrange(len(bank.accounts))
@@ -194,7 +214,8 @@ class Load:
         self, seconds: float, in_flight: int, batch: int, fresh: bool = False
     ) -> dict[str, Any]:
         """Keep `in_flight` batches in flight at every node. With `fresh`, sign each batch just
-        before sending it, so that the load never runs out.
+        before sending it, so that the load never runs out. Each batch in flight has its own
+        connection. The result includes this process's CPU time per settled payment.
         """
         tally, until = Tally(), time.monotonic() + seconds
         workers = [
@@ -202,8 +223,10 @@ class Load:
             for bank in self.banks
             for _ in range(in_flight)
         ]
+        began_s = time.process_time()
         await asyncio.gather(*workers)
-        return tally.facts()
+        cpu_us = 1e6 * (time.process_time() - began_s) / max(1, tally.settled)
+        return tally.facts() | {"cpu_us_per_tx": round(cpu_us, 2)}
 
     async def _keep_busy(
         self, bank: Bank, batch: int, until: float, tally: Tally, fresh: bool
@@ -212,13 +235,16 @@ class Load:
             raws = [self._fresh(bank) for _ in range(batch)] if fresh else take(bank, batch)
             if not raws:
                 raise ScriptError("ran out of presigned payments; sign more in advance")
-            with counted(tally):
-                reply = await bank.client.submit(raws, FINAL, 20_000)
-                tally.read(reply)
-                refused = refused_of(raws, reply)
-                if refused:
-                    bank.ready.extend(refused)
-                    await asyncio.sleep(RETRY_S)
+            try:
+                reply = await bank.pool.submit(raws, FINAL, 20_000)
+            except OSError:
+                tally.lost_calls += 1
+                await asyncio.sleep(RETRY_S)
+                continue
+            tally.read(reply)
+            if refused := refused_of(raws, reply):
+                bank.ready.extend(refused)
+                await asyncio.sleep(RETRY_S)
 
     async def prove(self, count: int) -> dict[str, Any]:
         """Send `count` payments one at a time, and time the verification of each receipt with a new
@@ -244,6 +270,7 @@ class Load:
         """Send `rate` single payments per second to the nodes in turn, and return the latency from
         submission to receipt in milliseconds.
         """
+        await self.connect(PACED_CONNECTIONS)
         latencies: list[float] = []
         tally = Tally()
         async with asyncio.TaskGroup() as group:
@@ -260,7 +287,7 @@ class Load:
     async def _one(self, bank: Bank, tally: Tally, latencies: list[float]) -> None:
         began = time.monotonic()
         with counted(tally):
-            tally.read(await bank.client.submit(take(bank, 1), FINAL, 20_000))
+            tally.read(await bank.pool.submit(take(bank, 1), FINAL, 20_000))
             latencies.append(1000 * (time.monotonic() - began))
 
     async def steady(self, seconds: float, rate: int, batch: int, dead: str) -> dict[str, Any]:
@@ -386,6 +413,7 @@ async def commands() -> AsyncIterator[dict[str, Any]]:
 async def serve(kind: type[Load]) -> None:
     """Execute commands from standard input until it is closed."""
     load = kind(LocalNetwork(Path(sys.argv[1])))
+    tune_collector()
     async for command in commands():
         name = command.pop("do")
         if name == "sign":
@@ -394,6 +422,7 @@ async def serve(kind: type[Load]) -> None:
             result = await getattr(load, name)(**command)
         print(json.dumps(result), flush=True)
     for bank in load.banks:
+        bank.pool.close()
         await bank.client.close()
 
 

@@ -143,11 +143,13 @@ def sustained(
     batch: int,
     rate_max: int,
     warm_up_s: float = WARM_UP_S,
+    in_flight: int = IN_FLIGHT,
 ) -> tuple[Sustained, dict[str, Any]]:
-    """Warm up, then measure for `seconds` under full load."""
+    """Warm up, then measure for `seconds` under full load, with `in_flight` requests per bank."""
     whole_s = warm_up_s + seconds + 1
-    load.ask("sign", count=int(rate_max * whole_s))
-    load.send("saturate", seconds=whole_s, in_flight=IN_FLIGHT, batch=batch)
+    load.ask("stock", count=int(rate_max * whole_s))
+    load.ask("connect", count=in_flight)
+    load.send("saturate", seconds=whole_s, in_flight=in_flight, batch=batch)
     time.sleep(warm_up_s)
     first = Reading.of(network)
     time.sleep(seconds)

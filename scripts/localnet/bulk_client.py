@@ -40,8 +40,7 @@ VALID_FOR_MS = 3_600_000
 BATCH = 200
 
 
-@dataclass(frozen=True, slots=True)
-class Row:
+class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A node's status for one transaction. `state` is 0 (not accepted), 1 (received), 2 (accepted)
     or 3 (final), and `reason` is a numeric reason code.
     """
