@@ -1,0 +1,1 @@
+"""Sanctions screening: list importers, name matching, and the screening of a bank's parties."""

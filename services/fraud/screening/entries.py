@@ -1,0 +1,69 @@
+"""The publisher-independent form of a sanctions list."""
+
+import zlib
+from hashlib import sha256
+from typing import Final, Literal
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.network.wire.errors import OperationalError
+
+EntryKind = Literal["person", "organization", "vessel", "aircraft", "other"]
+BIC8: Final = 8
+"""Length of a BIC without its branch code. A listing covers all branches of a bank."""
+
+
+class ListEntry(Struct, frozen=True, array_like=True, gc=False):
+    """One listed person, organization or asset."""
+
+    id: str
+    """The publisher's identifier, which stays the same from one release of the list to the next."""
+    kind: EntryKind
+    name: str
+    aliases: tuple[str, ...] = ()
+    weak_aliases: tuple[str, ...] = ()
+    """Aliases that the publisher considers too broad to identify the entry, such as nicknames."""
+    identifiers: tuple[str, ...] = ()
+    """BICs (without branch code), LEIs and IBANs."""
+    birth_dates: tuple[str, ...] = ()
+    countries: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    programs: tuple[str, ...] = ()
+    remarks: str = ""
+
+    @property
+    def fingerprint(self) -> bytes:
+        """A hash of the entry. When it changes, hits on the entry must be reviewed again."""
+        return sha256(msgspec.msgpack.encode(self)).digest()[:16]
+
+
+class SanctionsList(Struct, frozen=True):
+    """The result of reading a list's files."""
+
+    entries: tuple[ListEntry, ...]
+    published: str = ""
+    """The publication date in ISO 8601 format, or empty if the files do not state one."""
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def names(self) -> int:
+        """The number of names, including aliases."""
+        return sum(1 + len(each.aliases) + len(each.weak_aliases) for each in self.entries)
+
+
+def encode_entries(entries: tuple[ListEntry, ...]) -> tuple[bytes, bytes]:
+    """Return the stored form of a list and its digest. Neither depends on the order of entries."""
+    plain = msgspec.msgpack.encode(sorted(entries, key=lambda each: each.id))
+    return zlib.compress(plain, 1), sha256(plain).digest()
+
+
+def decode_entries(name: str, content: bytes, digest: bytes) -> tuple[ListEntry, ...]:
+    """Decode the stored list `name`. Raise `OperationalError` unless it has this digest."""
+    try:
+        plain = zlib.decompress(content)
+    except zlib.error:
+        plain = b""
+    if sha256(plain).digest() != digest:
+        raise OperationalError(f"the stored sanctions list {name} is corrupt; import it again")
+    return msgspec.msgpack.decode(plain, type=tuple[ListEntry, ...])

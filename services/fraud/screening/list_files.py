@@ -1,0 +1,76 @@
+"""Reads the bytes and CSV rows of list files, and reports damage with its file and line.
+
+Error messages never quote a file's content, because it names people.
+"""
+
+import codecs
+import csv
+import io
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from tallystick.network.wire.errors import OperationalError
+
+FILE_BYTES_MAX: Final = 256 * 2**20
+"""Maximum size of one file. Government lists are far smaller."""
+FIELD_CHARACTERS_MAX: Final = 2**24
+"""Maximum length of a CSV field. All aliases or sanctions of an entry can share one field."""
+_DOS_END_OF_FILE: Final = "\x1a"
+
+
+class DamagedList(OperationalError):
+    """A list file cannot be imported. The list in force is not affected."""
+
+    def __init__(self, path: Path, line: int | None, problem: str) -> None:
+        super().__init__(f"{path}{'' if line is None else f', line {line}'}: {problem}")
+        self.line = line
+
+
+def read_bytes(path: Path) -> bytes:
+    """Return a file's content. Raise `DamagedList` if it is too large or is an archive."""
+    with path.open("rb") as file:
+        data = file.read(min(path.stat().st_size or FILE_BYTES_MAX, FILE_BYTES_MAX) + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise DamagedList(path, None, f"the file is larger than {FILE_BYTES_MAX >> 20} MiB")
+    if data.startswith((b"PK\x03\x04", b"\x1f\x8b")):
+        problem = "the file is an archive or a workbook; import the CSV or XML file as published"
+        raise DamagedList(path, None, problem)
+    return data
+
+
+def csv_rows(path: Path, fallback_encoding: str | None = None) -> Iterator[tuple[int, list[str]]]:
+    """Yield each row of a CSV file with the line on which it starts, skipping empty lines.
+
+    `fallback_encoding` is tried if the file is not UTF-8.
+    """
+    text = _decode(path, read_bytes(path), fallback_encoding).rstrip(f"\r\n{_DOS_END_OF_FILE}")
+    if text.lstrip().startswith("<"):
+        raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
+    if (at := text.find("\0")) >= 0:
+        raise DamagedList(path, text.count("\n", 0, at) + 1, "the line contains a NUL byte")
+    csv.field_size_limit(max(csv.field_size_limit(), FIELD_CHARACTERS_MAX))
+    reader, line = csv.reader(io.StringIO(text, newline=""), strict=True), 1
+    try:
+        for row in reader:
+            if row:
+                yield line, row
+            line = reader.line_num + 1
+    except csv.Error as error:
+        raise DamagedList(path, line, f"the row is not valid CSV ({error})") from None
+
+
+def distinct(values: Iterable[str], without: Iterable[str] = ()) -> tuple[str, ...]:
+    """Return the non-empty values, sorted, with whitespace collapsed and duplicates removed."""
+    return tuple(sorted({" ".join(each.split()) for each in values} - {"", *without}))
+
+
+def _decode(path: Path, data: bytes, fallback_encoding: str | None) -> str:
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        if fallback_encoding is not None and not is_utf16:
+            return data.decode(fallback_encoding)
+        line = data.count(b"\n", 0, error.start) + 1
+        raise DamagedList(path, line, "the text is not UTF-8; download the file again") from None

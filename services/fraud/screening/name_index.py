@@ -1,0 +1,163 @@
+"""Finds the list entries that match a name or an identifier.
+
+Scoring every listed name with `similarity.compare` would be too slow. rapidfuzz first compares the
+screened name with all listed words and names in native code, and only the most promising names are
+scored.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from rapidfuzz import process
+from rapidfuzz.distance import Indel
+
+from tallystick.services.fraud.screening.entries import BIC8, ListEntry
+from tallystick.services.fraud.screening.normalization import Name, normalize
+from tallystick.services.fraud.screening.similarity import Difference, compare
+from tallystick.services.fraud.screening.vocabulary import BUSINESS_WORDS, PARTICLES
+
+WEAK_ALIAS: Final = 15
+"""Points deducted for a weak alias, so that only an almost exact match is a hit. Weak aliases of
+one word are not screened."""
+CANDIDATES: Final = 24
+"""Number of candidates that are scored at a time. Scoring stops after a batch without a hit."""
+CANDIDATES_MAX: Final = 20 * CANDIDATES
+WORD_SIMILARITY_MIN: Final = 0.6
+NAME_SIMILARITY_MIN: Final = 0.75
+COVERAGE_MIN: Final = 0.6
+"""Share of the shorter name's letters that must have a similar word in the other name."""
+_BIC11: Final = 11
+
+
+class Match(NamedTuple):
+    """A list entry that matches, with its best-matching name."""
+
+    list_name: str
+    entry: ListEntry
+    listed_name: str
+    score: int
+    reasons: tuple[str, ...]
+
+
+class _Listed(NamedTuple):
+    list_name: str
+    entry: ListEntry
+    text: str
+    name: Name
+    is_weak: bool
+
+
+class NameIndex:
+    """An immutable index of sanctions lists. It is safe to use from several threads."""
+
+    def __init__(self, lists: Mapping[str, Iterable[ListEntry]]) -> None:
+        self._listed: list[_Listed] = []
+        self._identifiers: dict[str, list[tuple[str, ListEntry]]] = defaultdict(list)
+        for list_name, entries in lists.items():
+            for entry in entries:
+                self._add(list_name, entry)
+        postings: dict[str, list[int]] = defaultdict(list)
+        lengths = []
+        for number, each in enumerate(self._listed):
+            keys = _keys(each.name)
+            lengths.append(sum(map(len, keys)))
+            for key in keys:
+                postings[key].append(number)
+        self._words = list(postings)
+        self._postings = [np.array(each, np.int32) for each in postings.values()]
+        self._posting_counts = np.array([len(each) for each in self._postings], np.int32)
+        self._lengths = np.array(lengths, np.float32)
+        self._unspaced = ["".join(each.name.sounds) for each in self._listed]
+
+    def __len__(self) -> int:
+        """The number of indexed names."""
+        return len(self._listed)
+
+    def search(self, text: str, threshold: int) -> list[Match]:
+        """Return the entries with a name that scores at least `threshold`, best first."""
+        name = normalize(text)
+        if not name.words or not self._listed:
+            return []
+        best: dict[tuple[str, str], Match] = {}
+        candidates = self._candidates(name)
+        for at in range(0, len(candidates), CANDIDATES):
+            scored = (_match(name, self._listed[each]) for each in candidates[at : at + CANDIDATES])
+            matches = [each for each in scored if each.score >= threshold]
+            if not matches:
+                break
+            for match in matches:
+                key = match.list_name, match.entry.id
+                if key not in best or match.score > best[key].score:
+                    best[key] = match
+        return sorted(best.values(), key=lambda it: (-it.score, it.list_name, it.entry.id))
+
+    def lookup(self, identifier: str) -> list[Match]:
+        """Return the entries that have this BIC, LEI or IBAN. A BIC's branch code is ignored."""
+        key = identifier[:BIC8] if len(identifier) == _BIC11 else identifier
+        return [
+            Match(list_name, entry, entry.name, 100, (f"listed identifier: {key}",))
+            for list_name, entry in self._identifiers.get(key, ())
+        ]
+
+    def _add(self, list_name: str, entry: ListEntry) -> None:
+        seen = set()
+        for is_weak, texts in ((False, (entry.name, *entry.aliases)), (True, entry.weak_aliases)):
+            for text in texts:
+                name = normalize(text)
+                if len(name.words) > is_weak and name.words not in seen:
+                    seen.add(name.words)
+                    self._listed.append(_Listed(list_name, entry, text, name, is_weak))
+        for identifier in entry.identifiers:
+            self._identifiers[identifier].append((list_name, entry))
+
+    def _candidates(self, name: Name) -> list[int]:
+        """Return the numbers of the listed names that may match, most promising first."""
+        keys = _keys(name)
+        covered = np.zeros(len(self._listed), np.float32)
+        for key, row in zip(
+            keys, _similarities(keys, self._words, WORD_SIMILARITY_MIN), strict=True
+        ):
+            similar = np.flatnonzero(row)
+            if len(similar):
+                names = np.concatenate([self._postings[each] for each in similar.tolist()])
+                best = np.zeros_like(covered)
+                np.maximum.at(best, names, np.repeat(row[similar], self._posting_counts[similar]))
+                covered += best * len(key)
+        letters = sum(map(len, keys))
+        of_shorter = np.minimum(covered / np.minimum(self._lengths, letters), 1)
+        of_longer = np.minimum(covered / np.maximum(self._lengths, letters), 1)
+        by_words = np.where(of_shorter >= COVERAGE_MIN, 0.7 * of_shorter + 0.3 * of_longer, 0)
+        unspaced = _similarities(["".join(name.sounds)], self._unspaced, NAME_SIMILARITY_MIN)[0]
+        promise = np.maximum(by_words, unspaced)
+        found = np.flatnonzero(promise)
+        ranked = found[np.argsort(-promise[found], kind="stable")]
+        return list(map(int, ranked[:CANDIDATES_MAX]))
+
+
+def _keys(name: Name) -> list[str]:
+    """Return the sounds of the words by which a name is found, without its common words."""
+    distinctive = [
+        sound
+        for word, sound in zip(name.words, name.sounds, strict=True)
+        if len(word) > 1 and word not in PARTICLES and word not in BUSINESS_WORDS
+    ]
+    return list(dict.fromkeys(distinctive or name.sounds))
+
+
+def _similarities(queries: list[str], choices: list[str], minimum: float) -> NDArray[np.float32]:
+    scorer = Indel.normalized_similarity
+    return np.asarray(process.cdist(queries, choices, scorer=scorer, score_cutoff=minimum))
+
+
+def _match(name: Name, listed: _Listed) -> Match:
+    score, differences = compare(name, listed.name)
+    if listed.is_weak:
+        score -= WEAK_ALIAS
+        differences += (Difference("weak alias", "", listed.text, WEAK_ALIAS),)
+    reasons = tuple(map(str, differences)) or (
+        "same words, ignoring order, case, accents, titles and legal forms",
+    )
+    return Match(listed.list_name, listed.entry, listed.text, score, reasons)

@@ -1,0 +1,81 @@
+"""Reads a list in OpenSanctions' simplified CSV format (`targets.simple.csv`).
+
+Columns are found by their header, because the format gains columns over time. A field with several
+values is itself a CSV row, separated by semicolons.
+"""
+
+import csv
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from tallystick.services.fraud.screening.entries import BIC8, EntryKind, ListEntry, SanctionsList
+from tallystick.services.fraud.screening.list_files import DamagedList, csv_rows, distinct
+
+REQUIRED_COLUMNS: Final = ("id", "schema", "name", "aliases")
+_KINDS: Final[Mapping[str, EntryKind]] = {
+    "Person": "person",
+    "Organization": "organization",
+    "Company": "organization",
+    "LegalEntity": "organization",
+    "PublicBody": "organization",
+    "Vessel": "vessel",
+    "Airplane": "aircraft",
+}
+_BIC: Final = re.compile(r"[A-Z]{6}[A-Z0-9]{2}(?:[A-Z0-9]{3})?")
+_LEI_OR_IBAN: Final = re.compile(r"[A-Z0-9]{18}[0-9]{2}|[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
+
+
+def read_opensanctions(path: Path) -> SanctionsList:
+    """Read the list.
+
+    Raises:
+        DamagedList: The header lacks a required column, or a row is malformed.
+    """
+    rows = csv_rows(path)
+    line, header = next(rows, (1, list[str]()))
+    header = [each.strip().lower() for each in header]
+    if missing := [each for each in REQUIRED_COLUMNS if each not in header]:
+        problem = (
+            f"the header lacks the columns {', '.join(missing)}; expected the comma-separated "
+            "file targets.simple.csv"
+        )
+        raise DamagedList(path, line, problem)
+    entries: dict[str, ListEntry] = {}
+    published = ""
+    for line, row in rows:
+        if len(row) != len(header):
+            raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
+        fields = dict(zip(header, row, strict=True))
+        entry = _entry(fields)
+        if not entry.id or not entry.name:
+            raise DamagedList(path, line, f"the entry has no {'name' if entry.id else 'id'}")
+        if entries.setdefault(entry.id, entry) is not entry:
+            raise DamagedList(path, line, "the entry's id appears twice")
+        published = max(published, fields.get("last_seen", "")[:10])
+    if not entries:
+        raise DamagedList(path, None, "the list has no entries; download it again")
+    return SanctionsList(tuple(entries.values()), published)
+
+
+def _entry(fields: Mapping[str, str]) -> ListEntry:
+    def values(column: str) -> tuple[str, ...]:
+        text = " ".join(fields.get(column, "").split())
+        return distinct(next(csv.reader([text], delimiter=";"), []))
+
+    name, identifiers = " ".join(fields["name"].split()), values("identifiers")
+    kind = _KINDS.get(fields["schema"].strip(), "other")
+    bics = [each[:BIC8] for each in identifiers if kind == "organization" and _BIC.fullmatch(each)]
+    return ListEntry(
+        id=fields["id"].strip(),
+        kind=kind,
+        name=name,
+        aliases=distinct(values("aliases"), without=[name]),
+        identifiers=distinct([*bics, *filter(_LEI_OR_IBAN.fullmatch, identifiers)]),
+        birth_dates=values("birth_date"),
+        countries=values("countries"),
+        addresses=values("addresses"),
+        programs=values("program_ids") or values("dataset"),
+        remarks="; ".join(values("sanctions")),
+    )
