@@ -51,6 +51,7 @@ from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.bulk import BulkSubmission, BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.outcome_lookup import OutcomePoller
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.submission.used_ids import UsedIds
@@ -124,6 +125,7 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._earlier = IdempotencyCheck(self.reader, self.checker, self.used_ids)
+        self._merger = SubmissionMerger(self.endpoints, self.checker)
 
     @classmethod
     def connect(
@@ -188,6 +190,9 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         that the ledger has forgotten, the wallet looks up the id on the nodes and in the books
         service before it signs. If all nodes have pruned old blocks and there is no books service,
         duplicates are detected only while the ledger remembers the id.
+
+        The wallet merges concurrent calls into bulk requests. Each call keeps its own outcome,
+        errors and timeout.
 
         Use `timeout_s` to limit the wait. If you end the wait by cancelling the asyncio task, the
         call cannot return the payment id that it generated. After such a cancellation, you can look
@@ -530,6 +535,8 @@ class Wallet(PaymentRequestsMixin, HoldsMixin):
         """
         self.endpoints.forget_connections()
         self.books.forget_connections()
+        self._merger.forget()
+        self.used_ids.forget()
 
     async def __aenter__(self) -> Self:
         self.endpoints.closed = False

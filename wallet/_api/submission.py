@@ -33,6 +33,7 @@ from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.event_loop_thread import on_callers_thread
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.retry import RetryingSubmission, Wait
 from tallystick.wallet.submission.used_ids import UsedIds
 from tallystick.wallet.verification.response_checks import Checker
@@ -48,6 +49,7 @@ class SubmissionMixin(QueriesMixin):
     signer: Signer | None
     used_ids: UsedIds
     _earlier: IdempotencyCheck
+    _merger: SubmissionMerger
 
     def sign(self, transaction: Transaction) -> Signed:
         """Sign a transaction with the wallet's key. To collect several signatures, use
@@ -260,6 +262,7 @@ class SubmissionMixin(QueriesMixin):
             self.now_ms,
             height_before=height_before or 0,
             fresh=height_before is None,
+            merger=self._merger,
         )
         return await retrying.run()
 

@@ -19,8 +19,8 @@ from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Interim, is_final
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, Untrusted, WalletError
+from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX
 from tallystick.wallet.submission.retry import (
-    ATTEMPT_MS_MAX,
     RetryingSubmission,
     SubmissionTracker,
     marked_if_earlier,

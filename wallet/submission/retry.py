@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Literal, TypeAlias, TypeVar
 
 import msgspec
@@ -41,6 +42,8 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX, Attempt, SubmissionMerger
+from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.request_ids import marked, request_id
 from tallystick.wallet.transport.responses import (
@@ -58,9 +61,6 @@ Wait: TypeAlias = Literal["received", "accepted", "ordered", "final"]
 """The state that a submission waits for. "ordered" means that the transaction has a receipt but may
 be held for manual review.
 """
-
-ATTEMPT_MS_MAX = 60_000
-"""The longest wait that a node allows in one request."""
 
 CHANGES_WITH_TIME = (
     RejectReason.TOO_FAR_DEADLINE,
@@ -151,6 +151,7 @@ class RetryingSubmission:
         sent_before: Whether an earlier call may have submitted these bytes.
         height_before: The height of a block that was certified before this call.
         fresh: Whether the bytes were signed for this call, so that no other party has them.
+        merger: Merges attempts with those of concurrent calls. If None, each is sent alone.
     """
 
     def __init__(
@@ -164,6 +165,7 @@ class RetryingSubmission:
         sent_before: bool = False,
         height_before: int = 0,
         fresh: bool = False,
+        merger: SubmissionMerger | None = None,
     ) -> None:
         self._endpoints = endpoints
         self._checker = checker
@@ -177,6 +179,8 @@ class RetryingSubmission:
         self._tracker.sent = sent_before
         self._height_before = height_before
         self._fresh = fresh
+        self._merger = merger
+        self._keeps_request_id = bool(request_ids.current())
         self._asked = 0
         self._reached_anybody = False
         self._last_silence = ""
@@ -234,6 +238,30 @@ class RetryingSubmission:
         return None
 
     async def _ask(self, endpoint: Endpoint) -> Outcome | None:
+        """Make one attempt at one node, in a merged request if possible."""
+        if self._merger is None or self._tracker.doubted:
+            return await self._ask_alone(endpoint)
+        attempt = Attempt(endpoint, self._signed, self._wait, partial(self._attempt_s, endpoint))
+        keeps_id = self._keeps_request_id or self._asked > 0
+        result = await self._merger.submit(attempt, request_ids.current() if keeps_id else "")
+        if result.request_id:
+            request_ids.adopt(result.request_id)
+        self._tracker.sent |= result.sent
+        if result.resend:
+            return await self._ask_alone(endpoint)
+        self._asked += 1
+        self._last_silence = result.silence or self._last_silence
+        self._reached_anybody |= not result.silence
+        return self._unless_held(result.outcome)
+
+    def _unless_held(self, outcome: Outcome | None) -> Outcome | None:
+        """Return the outcome, or None if it is interim and the caller waits for the final one."""
+        if isinstance(outcome, Interim) and self._until_final:
+            self._tracker.waits = outcome
+            return None
+        return outcome
+
+    async def _ask_alone(self, endpoint: Endpoint) -> Outcome | None:
         began_s = self._endpoints.asked(endpoint, self._wait)
         try:
             async with self._endpoints.connection(endpoint, self._attempt_s(endpoint)):
@@ -318,10 +346,7 @@ class RetryingSubmission:
         self._tracker.sent = True
         outcome = self._outcome(endpoint, result)
         self._endpoints.well(endpoint)
-        if isinstance(outcome, Interim) and self._until_final:
-            self._tracker.waits = outcome
-            return None
-        return outcome if RANK[result.state] >= RANK[self._wait] else None
+        return self._unless_held(outcome) if RANK[result.state] >= RANK[self._wait] else None
 
     def _outcome(self, endpoint: Endpoint, result: SubmitResult) -> Outcome:
         """Verify a node's submission result and convert it to an outcome."""

@@ -14,6 +14,7 @@ a duplicate of any payment made since the lookup.
 import asyncio
 import math
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -30,6 +31,9 @@ from tallystick.wallet.errors import (
     Unreachable,
     WalletError,
 )
+from tallystick.wallet.submission.batching import UNMERGED_CALLS_MAX, Batch, Batcher, QueueTimeout
+from tallystick.wallet.submission.used_ids_bulk import IDS_MAX, UsedIdsAnswer
+from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.verification.quorum import ResponseQuorum
@@ -44,6 +48,9 @@ HEDGE_AFTER_S: Final = 0.3
 
 SKIP_NODES_S: Final = 60.0
 """Seconds to skip the nodes after they reported pruned blocks or denied the token."""
+
+SKIP_MERGING_S: Final = 5.0
+"""Seconds to look up ids individually after too few validators could answer a merged lookup."""
 
 RECENT_S: Final = 600.0
 """Maximum age in seconds of the height that the books service must have reached. Capped at a
@@ -107,6 +114,15 @@ class UsedIds:
         self._pruned_until_s = self._denied_until_s = -math.inf
         self._height = 0
         self._height_s = -math.inf
+        self._batcher = Batcher(self._ask_merged)
+        self._unmerged_until_s = -math.inf
+        self._lookups = 0
+        """The number of lookups in progress."""
+
+    def forget(self) -> None:
+        """Drop the parent process's unsent lookups after a fork."""
+        self._batcher.forget()
+        self._lookups = 0
 
     async def outcome_ever(
         self, account: AccountId, id_: PaymentId, timeout_s: float | None = None
@@ -128,12 +144,15 @@ class UsedIds:
         limit_s = patience.unreachable_s if timeout_s is None else timeout_s
         until_s, pause_s = time.monotonic() + limit_s, patience.pause_s
         while True:
+            self._lookups += 1
             try:
                 return await self._round(account, id_)
             except Unreachable as error:
                 if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
                     sentence = f"{UNKNOWN} ({error.message})"
                     raise Unreachable(sentence, hint=UNKNOWN_HINT) from None
+            finally:
+                self._lookups -= 1
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, patience.pause_s_max)
 
@@ -146,6 +165,8 @@ class UsedIds:
         if self._books.known and time.monotonic() < self._pruned_until_s:
             with suppress(Unreachable):
                 return await self._ask_books(account, id_)
+        if await self._unused_in_merged_lookup(account, id_):
+            return NoOutcome(Word.MEMBERS)
         members = _ValidatorLookup(self._endpoints, self._checker, account, id_)
         found = await members.ask()
         if found is not None:
@@ -161,6 +182,35 @@ class UsedIds:
                 return await self._ask_books(account, id_)
         self._denied_until_s = time.monotonic() + SKIP_NODES_S
         return NoOutcome(Word.LEDGER)
+
+    async def _unused_in_merged_lookup(self, account: AccountId, id_: PaymentId) -> bool:
+        """Return True if a lookup shared with concurrent calls shows that the id is unused, and
+        False if the id must be looked up individually.
+        """
+        if self._lookups <= UNMERGED_CALLS_MAX or time.monotonic() < self._unmerged_until_s:
+            return False
+        key, queue_s = (account, request_ids.current()), self._endpoints.patience.answer_s
+        try:
+            return await self._batcher.submit(key, (account, id_), IDS_MAX, queue_s)
+        except QueueTimeout:
+            return False
+
+    async def _ask_merged(self, batch: Batch[tuple[AccountId, PaymentId], bool]) -> list[bool]:
+        """Return for each id of a batch whether f+1 validators report it as unused. Raise
+        `Unreachable` if too few respond.
+        """
+        items = batch.seal()
+        if len(items) < 2:
+            return [False] * len(items)
+        ids = [id_ for _, id_ in items]
+        members = _MergedLookup(self._endpoints, self._checker, items[0][0], ids)
+        await members.ask()
+        if members.agree:
+            return [each.hex() not in members.used_ids for each in ids]
+        self._unmerged_until_s = time.monotonic() + SKIP_MERGING_S
+        if members.responded:
+            return [False] * len(ids)
+        raise Unreachable(members.silence or "too few validators responded")
 
     async def _after_pruning(
         self, members: "_ValidatorLookup", account: AccountId, id_: PaymentId
@@ -229,7 +279,7 @@ class _ValidatorLookup:
         self._denying: set[bytes] = set()
         self._remembering: set[bytes] = set()
         self._heard_from: set[bytes] = set()
-        self.pruned = False
+        self.pruned = self.responded = False
         self.used = self.silence = ""
         """`used` describes a node's report that the id was used in a pruned block; `silence`
         describes the last failed request.
@@ -293,6 +343,7 @@ class _ValidatorLookup:
                     answer = await self._call(way)
             else:
                 answer = await self._call(endpoint)
+            self.responded = True
             found = self._heard(answer)
         except Silent as silent:
             self._endpoints.silent(endpoint, silent)
@@ -327,6 +378,31 @@ class _ValidatorLookup:
                 self.used = f"{answer.node} reports that this id was used: {archived.message}"
             return None
         return self._checker.receipt_of_id(answer.node, document, self._account, self._id, None)
+
+
+class _MergedLookup(_ValidatorLookup):
+    """One round of asking the validators which of several ids were used. Here `agree` means that
+    f+1 validators with the full history have reported no ids other than `used_ids`.
+    """
+
+    def __init__(
+        self, endpoints: Endpoints, checker: Checker, account: AccountId, ids: Sequence[PaymentId]
+    ) -> None:
+        super().__init__(endpoints, checker, account, ids[0])
+        self._body = msgspec.json.encode({"ids": [each.hex() for each in ids]})
+        self.used_ids: set[str] = set()
+
+    async def _call(self, endpoint: Endpoint) -> HttpAnswer:
+        path = f"/v1/accounts/{self._account.hex()}/ids"
+        return await self._endpoints.call(endpoint, "POST", path, body=self._body)
+
+    def _heard(self, answer: HttpAnswer) -> None:
+        # An older release lacks the route, and a customer's token may not use it.
+        with suppress(NotFound, Denied):
+            response = read_json(answer, UsedIdsAnswer)
+            self.used_ids.update(response.used)
+            if response.complete:
+                self._never.add(answer.key)
 
 
 class _Pruned(msgspec.Struct, frozen=True):

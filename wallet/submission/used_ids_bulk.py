@@ -28,7 +28,9 @@ ROUNDS_BEHIND_A_BALANCER: Final = 4
 """Rounds of requests to a load balancer, to collect responses from enough different nodes."""
 
 
-class _Used(Struct, frozen=True):
+class UsedIdsAnswer(Struct, frozen=True):
+    """A node's response to a lookup of many ids. `complete` means that it has every block."""
+
     used: tuple[HexText, ...]
     complete: bool
     transactions: tuple[HexText, ...] = ()
@@ -80,14 +82,14 @@ async def _settled(
     for endpoint in endpoints.ordered():
         with suppress(Silent, WalletError):
             answer = await _ask(endpoints, endpoint, account, ids, "?receipts=yes")
-            said = read_json(answer, _Used)
+            said = read_json(answer, UsedIdsAnswer)
             if found := _verified(endpoint.name, checker, digester, account, said):
                 return {id_: each for id_, each in found.items() if id_ in ids}
     return {}
 
 
 def _verified(
-    node: str, checker: Checker, digester: Digester, account: bytes, said: _Used
+    node: str, checker: Checker, digester: Digester, account: bytes, said: UsedIdsAnswer
 ) -> dict[bytes, Settled]:
     signed = [unseal(bytes.fromhex(raw), digester) for raw in said.transactions]
     by_body = {each.reference.body_id: each for each in signed}
@@ -116,7 +118,7 @@ async def _used(
     for endpoint in _ways(endpoints):
         with suppress(Silent, WalletError):
             answer = await _ask(endpoints, endpoint, account, ids)
-            said = read_json(answer, _Used)
+            said = read_json(answer, UsedIdsAnswer)
             if said.complete:
                 told.add(answer.key)
                 used |= {bytes.fromhex(each) for each in said.used}

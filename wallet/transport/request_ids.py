@@ -5,7 +5,8 @@ service.
         outcome = await wallet.pay(creditor, "4.00", "USD")
 
 By default the wallet generates one for each call that submits a transaction. Outcomes and errors
-expose it as `request_id`. It is not signed and does not affect how nodes process a request.
+expose it as `request_id`. Concurrent calls whose transactions are merged into one request share
+its id. A request id is not signed and does not affect how nodes process a request.
 """
 
 import re
@@ -49,10 +50,20 @@ def request_id(named: str = "") -> Iterator[str]:
     try:
         yield used
     except WalletError as error:
-        error.request_id = error.request_id or used
+        error.request_id = error.request_id or _CURRENT.get()
         raise
     finally:
         _CURRENT.reset(token)
+
+
+def current() -> str:
+    """Return the current request id, or an empty string if none is set."""
+    return _CURRENT.get()
+
+
+def adopt(shared: str) -> None:
+    """Use the id of a merged request for the rest of the innermost `request_id` block."""
+    _CURRENT.set(shared)
 
 
 def marked(outcome: OutcomeT) -> OutcomeT:

@@ -272,6 +272,10 @@ class FakeNode:
     """Overrides for fields of the status response."""
     looked_up: int = 0
     """The number of receipt requests received."""
+    id_lookups: list[int] = field(default_factory=list)
+    """The number of ids in each bulk lookup received."""
+    knows_id_lookups: bool = False
+    """If false, the node simulates a release without the route for bulk lookups."""
     root_keys: tuple[bytes, ...] | None = None
     """The root keys reported for every bank, with a threshold of one. None simulates a release
     without this route.
@@ -291,6 +295,8 @@ class FakeNode:
         app.router.add_get("/v1/absences/{account}/{id}", self._absence)
         app.router.add_get("/v1/transactions/{account}/{id}", self._missing)
         app.router.add_get("/v1/accounts/{account}", self._account)
+        if self.knows_id_lookups:
+            app.router.add_post("/v1/accounts/{account}/ids", self._used_ids)
         app.router.add_get("/v1/banks/{bank}/keys", self._root_keys)
         app.router.add_get("/v1/status", self._status)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -358,6 +364,15 @@ class FakeNode:
             if all(names[name] == value for name, value in wanted_bytes.items()):
                 return web.json_response(receipt_to_document(receipt))
         return problem(RejectReason.NOT_FOUND)
+
+    async def _used_ids(self, request: web.Request) -> web.Response:
+        ids = (await request.json())["ids"]
+        self.id_lookups.append(len(ids))
+        if self.denies:
+            return problem(RejectReason.FORBIDDEN, 403)
+        known = {each.outcome.id.hex() for each in self.ledger.receipts.values()}
+        used = [] if self.lags or self.pruned else [each for each in ids if each in known]
+        return web.json_response({"used": used, "complete": not self.pruned})
 
     async def _absence(self, request: web.Request) -> web.Response:
         account, id_ = (bytes.fromhex(request.match_info[name]) for name in ("account", "id"))
