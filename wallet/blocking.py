@@ -218,6 +218,7 @@ class BlockingWallet:
         after: str | None = None,
         asset: str | None = None,
         receipts: bool = True,
+        include_unknown: bool = False,
     ) -> Iterator[Entry]:
         """Yield each payment into an account as soon as it is final, blocking until the next one
         arrives.
@@ -225,8 +226,8 @@ class BlockingWallet:
         To process each payment exactly once, save its ledger position (`place`) in the same
         database transaction that processes the payment, and pass it as `after` on restart. When a
         hold on one of the account's own payments ends and the reserved funds return, the stream
-        does not report those funds as an incoming payment. The stream also skips history entries
-        that this SDK release cannot decode.
+        does not report those funds as an incoming payment. The stream logs a warning for each entry
+        that this SDK release cannot verify, and continues.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -236,6 +237,9 @@ class BlockingWallet:
             receipts: Whether to verify each payment against its receipt. Pass False if the network
                 is at protocol level 1 and your token is restricted to specific accounts, because
                 such a token cannot read receipts.
+            include_unknown: Whether to also yield entries that this SDK release cannot verify, such
+                as a later kind of payment. They have the status "unknown", an amount of 0 and no
+                receipt, and `received` is False. Do not resume from their `place`.
 
         Returns:
             An endless iterator over the payments, in ledger order.
@@ -246,7 +250,9 @@ class BlockingWallet:
             Denied: The token is invalid or may not read this account.
             Unreachable: The books service did not respond.
         """
-        payments = self.wallet.incoming(account, after=after, asset=asset, receipts=receipts)
+        payments = self.wallet.incoming(
+            account, after=after, asset=asset, receipts=receipts, include_unknown=include_unknown
+        )
         try:
             while (payment := self._run(_next(payments), lasts=True)) is not None:
                 yield payment

@@ -51,6 +51,7 @@ from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.transactions.codec import later_kind
 
 PART_MS_MAX: Final = 86_400_000
 """The maximum time between two consecutive records, because a record keeps only recent totals."""
@@ -194,6 +195,10 @@ class _StatementChecks:
                 expect(
                     outcome.cause in _CAUSES,
                     f"{where} has an outcome that requires a newer release to verify",
+                )
+                expect(
+                    later_kind(entry.transaction) is None,
+                    f"{where} is of a kind that requires a newer release to verify",
                 )
                 moved = moved_by(statement.account, entry.transaction, outcome)
                 expect(moved is not NOTHING, f"{where} does not affect this account")

@@ -297,6 +297,7 @@ class QueriesMixin:
         after: str | None = None,
         asset: str | None = None,
         receipts: bool = True,
+        include_unknown: bool = False,
     ) -> Incoming:
         """Stream the payments into an account as they become final, each with its verified receipt.
 
@@ -313,8 +314,8 @@ class QueriesMixin:
         stream's starting position (`payments.place`) immediately. Without that stored position, an
         application that restarts before the first payment would resume from a later point in the
         ledger. When a hold on one of the account's own payments ends and the reserved funds return,
-        the stream does not report those funds as an incoming payment. The stream also skips history
-        entries that this SDK release cannot decode.
+        the stream does not report those funds as an incoming payment. The stream logs a warning
+        for each entry that this SDK release cannot verify, and continues.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -324,6 +325,9 @@ class QueriesMixin:
             receipts: Whether to verify each payment against its receipt. Pass False if the network
                 is at protocol level 1 and your token is restricted to specific accounts, because
                 such a token cannot read receipts.
+            include_unknown: Whether to also yield entries that this SDK release cannot verify, such
+                as a later kind of payment. They have the status "unknown", an amount of 0 and no
+                receipt, and `received` is False. Do not resume from their `place`.
 
         Returns:
             An asynchronous iterator and context manager. The errors below are raised when you use
@@ -337,7 +341,7 @@ class QueriesMixin:
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
-        return self.books.incoming(wanted, after, asset, receipts)
+        return self.books.incoming(wanted, after, asset, receipts, include_unknown)
 
     async def status(self) -> list[NodeStatus]:
         """Query every node for its status.

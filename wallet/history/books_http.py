@@ -45,6 +45,7 @@ from tallystick.wallet.history.entries import (
     statement_of,
 )
 from tallystick.wallet.history.held_payments import CaseAnswer, CasesAnswer
+from tallystick.wallet.history.incoming import warn_of_unknown
 from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.receipt_checks import check_period, proven
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
@@ -172,6 +173,7 @@ class BooksQueries:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
                 last = place_from(entry.place)
                 if entry.status not in STATUSES:
+                    warn_of_unknown(entry)
                     continue
                 if not entry.received or entry.request != commitment:
                     raise Untrusted(

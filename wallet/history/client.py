@@ -219,7 +219,12 @@ class BooksClient:
         return await save(self._books, credentials, patience, path, filters, file)
 
     def incoming(
-        self, account: "AccountId", after: str | None, asset: str | None, receipts: bool
+        self,
+        account: "AccountId",
+        after: str | None,
+        asset: str | None,
+        receipts: bool,
+        include_unknown: bool = False,
     ) -> Incoming:
         """Return a stream of an account's incoming payments. See `Wallet.incoming`."""
 
@@ -229,12 +234,19 @@ class BooksClient:
             min_height = 0
             while True:
                 found = incoming(
-                    listening, self._checker, account, place, asset, receipts, min_height
+                    listening,
+                    self._checker,
+                    account,
+                    place,
+                    asset,
+                    receipts,
+                    min_height,
+                    include_unknown,
                 )
                 try:
                     async with aclosing(found) as payments:
                         async for payment in payments:
-                            place = payment.place
+                            place = payment.place if payment.received else place
                             yield self.orders.named(payment)
                 except (Denied, NotFound) as error:
                     if min_height or not (min_height := await self._asking.height_for_retry(error)):

@@ -8,7 +8,7 @@
         payment = await anext(payments)
 
 The books service only locates the payments. The application gets what each receipt proves, and gets
-each payment once.
+each payment once. An entry that cannot be verified is reported, but never as a payment.
 """
 
 import logging
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, place_from
-from tallystick.wallet.history.receipt_checks import proven
+from tallystick.wallet.history.receipt_checks import as_unknown, proven
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
@@ -61,7 +61,8 @@ class Incoming:
         """The position to resume from after a restart.
 
         It is the last payment's position or, before the first payment, the position at which the
-        stream started. It is None until the stream starts, unless `after` was given.
+        stream started. It is None until the stream starts, unless `after` was given. Entries
+        that cannot be verified do not advance it, because their position is unproven.
         """
         return self._after
 
@@ -89,7 +90,8 @@ class Incoming:
             # the same position instead of stopping the iteration.
             self._payments = None
             raise
-        self._after = payment.place
+        if payment.received:
+            self._after = payment.place
         return payment
 
     async def aclose(self) -> None:
@@ -106,17 +108,20 @@ async def incoming(
     asset: str | None,
     receipts: bool,
     min_height: int = 0,
+    include_unknown: bool = False,
 ) -> AsyncGenerator[Entry]:
     """Yield the payments into an account after the position `after`, or from now on if that is
     None.
 
     Duplicates and earlier entries are skipped, so each payment is yielded once. Raises `Untrusted`
-    if a payment does not match its receipt.
+    if a payment does not match its receipt. An entry that cannot be verified is logged, and with
+    `include_unknown` it is also yielded, whatever asset it claims.
     """
     query = {"receipts": "true" if receipts else "", "min_height": min_height}
     text = urlencode({name: value for name, value in query.items() if value})
     path = stream_path(account) + (f"?{text}" if text else "")
     last = (-1, -1) if after is None else place_from(after)
+    reported = None
     async with aclosing(listening.lines(path, after)) as lines:
         async for line in lines:
             entry = entry_of(line)
@@ -124,11 +129,27 @@ async def incoming(
                 continue
             if receipts:
                 entry = proven(checker, account, line)
-            if entry.status not in STATUSES:
-                log.warning("skipped entry %s: upgrade tallystick to read it", entry.place)
-            elif _is_wanted(entry, asset) and (place := place_from(entry.place)) > last:
+            place = place_from(entry.place)
+            if place <= last:
+                continue
+            if _is_wanted(entry, asset):
                 last = place
                 yield entry
+            elif entry.status not in STATUSES and place != reported:
+                # `last` stays, or a false position could hide the real payments before it.
+                reported = place
+                warn_of_unknown(entry)
+                if include_unknown:
+                    yield as_unknown(entry)
+
+
+def warn_of_unknown(entry: Entry) -> None:
+    """Log that an entry is not counted as a payment because it cannot be verified."""
+    log.warning(
+        "entry %s cannot be verified and is not counted as a payment; upgrade tallystick to read "
+        "it, and report it to the operator of the books service if that does not help",
+        entry.place,
+    )
 
 
 def _is_wanted(entry: Entry, asset: str | None) -> bool:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.proofs.outcome_checks import ended_later
@@ -24,7 +24,15 @@ from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import BadFile, Denied, Untrusted
-from tallystick.wallet.history.entries import OPEN, STATUSES, UNKNOWN, Entry, LineAnswer, entry_of
+from tallystick.wallet.history.entries import (
+    OPEN,
+    STATUSES,
+    UNKNOWN,
+    Entry,
+    LineAnswer,
+    entry_of,
+    place_from,
+)
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.statement_file import ProvenStatement
@@ -36,6 +44,9 @@ _CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
 )
 """The causes of outcomes whose effect on balances this release knows."""
+
+_RECEIPT_VERSION_MAX: Final = 2
+"""The latest version of receipts and outcomes that this release can verify."""
 
 
 def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
@@ -62,16 +73,22 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
             "network is at protocol level 2 or later. Ask the network's governor to upgrade "
             "with `tallystick network level raise --latest`, or pass receipts=False.",
         )
+    if _is_later_version(line.receipt):
+        return as_unknown(entry_of(line))
     outcome = checker.receipt_of_place("the books service", line.receipt)
     receipt = present(outcome.receipt, "a proven history line has no receipt")
     told = entry_of(line, receipt)
-    if later_kind(receipt.transaction) is not None:
-        return _unknown(told)
+    is_later_kind = later_kind(receipt.transaction) is not None
+    is_elsewhere = (receipt.outcome.height, receipt.outcome.index) != place_from(line.place)
+    if is_elsewhere and (is_later_kind or receipt.outcome.cause not in _CAUSES):
+        raise Untrusted("the books service returned the receipt of another ledger position")
+    if is_later_kind:
+        return as_unknown(told)
     true = _as_proven(told, outcome, account)
     if true == told:
         return _named(true, decode(receipt.transaction))
     if receipt.outcome.cause not in _CAUSES:
-        return _unknown(told)
+        return as_unknown(told)
     wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
     raise Untrusted(
         "the books service returned a payment that does not match its receipt: "
@@ -90,14 +107,25 @@ def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnsw
         true = _as_proven(replace(told, receipt=receipt), outcome, account)
         if true.place == told.place and receipt.outcome.cause in _CAUSES:
             return _named(true, decode(receipt.transaction))
-    return _unknown(told)
+    return as_unknown(told)
 
 
-def _unknown(entry: Entry) -> Entry:
+def _is_later_version(receipt: dict[str, Any]) -> bool:
+    """Return whether a receipt document claims a format that this release cannot verify."""
+    versions = [
+        each.get("version") for each in (receipt, receipt.get("outcome")) if isinstance(each, dict)
+    ]
+    return any(isinstance(each, int) and each > _RECEIPT_VERSION_MAX for each in versions)
+
+
+def as_unknown(entry: Entry) -> Entry:
     """Mark a history entry as unknown, and clear the fields that could make it look like a verified
     payment.
     """
-    return replace(entry, status=UNKNOWN, moved=Decimal(0), request=b"", refunds="", receipt=None)
+    zero = Decimal(0)
+    return replace(
+        entry, status=UNKNOWN, amount=zero, moved=zero, request=b"", refunds="", receipt=None
+    )
 
 
 def _named(entry: Entry, signed: Transaction) -> Entry:

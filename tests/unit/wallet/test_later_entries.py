@@ -15,6 +15,7 @@ from tallystick.wallet.cli.outcome_output import outcome_document, show_outcome
 from tallystick.wallet.cli.state_records import _labelled
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim
+from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.history import event_stream
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.transport.endpoints import PATIENCE
@@ -100,6 +101,52 @@ async def test_a_settled_transaction_of_a_later_kind_is_not_received(
         assert await anext(payments) == second
     (entry,) = await alice.history(id=first.id, receipts=True)
     assert (entry.status, entry.moved, entry.receipt) == ("unknown", 0, None)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [*LATER.values(), {"receipt": {"version": 9}}, {"receipt": {"outcome": {"version": 3}}}],
+)
+async def test_an_entry_that_cannot_be_verified_is_reported_but_not_as_money(
+    alice: Wallet, liar: Liar, fields: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second = await first_two_credits(alice)
+    rewrite(liar, first.place, fields)
+    async with alice.incoming(after="0") as payments:
+        assert await anext(payments) == second
+    assert f"entry {first.place} cannot be verified" in caplog.text
+
+    async with alice.incoming(after="0", include_unknown=True) as payments:
+        streamed = await anext(payments)
+        assert payments.place == "0"
+        assert await anext(payments) == second
+    history = await alice.history(limit=200, receipts=True)
+    for entry in (streamed, *(each for each in history if each.place == first.place)):
+        assert (entry.place, entry.status, entry.received) == (first.place, "unknown", False)
+        assert (entry.amount, entry.moved, entry.request, entry.receipt) == (0, 0, b"", None)
+
+
+async def test_an_unknown_entry_at_a_false_position_hides_no_later_payment(
+    alice: Wallet, liar: Liar
+) -> None:
+    first, second = await first_two_credits(alice)
+    rewrite(liar, first.place, {"place": "999999-0", **LATER["status"]})
+    async with alice.incoming(after="0", include_unknown=True) as payments:
+        assert (await anext(payments)).place == "999999-0"
+        assert await anext(payments) == second
+        assert payments.place == second.place
+
+
+async def test_a_later_receipt_from_another_position_does_not_excuse_an_entry(
+    alice: Wallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = await first_two_credits(alice)
+    (other,) = await alice.history(id=second.id, receipts=True)
+    assert other.receipt is not None
+    later = outcome_of(structs.replace(other.receipt, transaction=b"\x92\x7f\x00"))
+    monkeypatch.setattr(Checker, "receipt_of_place", lambda *_: later)
+    with pytest.raises(Untrusted, match="another ledger position"):
+        await alice.history(id=first.id, receipts=True)
 
 
 async def test_events_of_a_later_type_are_only_a_sign_of_life(
