@@ -229,14 +229,16 @@ def hub_service(settings: IsoConfig, config: Path, name: str) -> Service:
 
 def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
     """Return the service definition of the fraud service. Raise `OperationalError` if it could
-    write to its models or to the configuration that lists the approvers.
+    write to its models, its rules or the configuration that lists the approvers.
     """
     config = config.resolve()
     if settings.books is None:
         raise OperationalError(f"`books` is not set in {config}, so there is no ledger to read")
     books = settings.books.resolve()
     folders = resolve_safely(settings.state).parent, *_folder_of(load_books(books).database, books)
-    for kept in (config, resolve_safely(settings.models)):
+    approved = (settings.models, settings.rules) if settings.monitoring else (settings.models,)
+    readable = tuple(map(resolve_safely, approved))
+    for kept in (config, *readable):
         for folder in folders:
             if kept.is_relative_to(folder) or folder.is_relative_to(kept):
                 raise OperationalError(
@@ -255,7 +257,7 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
         code=code(),
         writable=tuple(dict.fromkeys(folders)),
         private=tuple(resolve_safely(path) for path in secrets if path is not None),
-        readable=(resolve_safely(settings.models),),
+        readable=readable,
         ports=(_port_of(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,
         tells=False,

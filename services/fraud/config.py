@@ -22,6 +22,23 @@ _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 
 
 @dataclass(frozen=True, slots=True)
+class MonitoredBank:
+    """One `[[monitoring]]` table: a bank that has monitoring rules."""
+
+    bank: int
+    """The bank's number in the genesis document."""
+    officers: dict[str, str]
+    """The staff who may propose and activate this bank's rules. Maps each name to a public key."""
+    trusted_until: str = ""
+    """Like the top-level setting, for this bank's log, as printed by `fraud rules status`."""
+
+    @property
+    def keys(self) -> dict[str, bytes]:
+        """The officers' public keys by name."""
+        return {name: bytes.fromhex(key) for name, key in self.officers.items()}
+
+
+@dataclass(frozen=True, slots=True)
 class FraudConfig:
     """The settings in `fraud.toml`."""
 
@@ -59,6 +76,10 @@ class FraudConfig:
     """The staff who may train and approve models. Maps each name to a public key, as printed by
     `tallystick keys new`.
     """
+    rules: Path = Path("rules")
+    """Directory that holds each bank's monitoring rules and their decision log."""
+    monitoring: tuple[MonitoredBank, ...] = ()
+    """The banks that have monitoring rules."""
 
     @property
     def keys(self) -> dict[str, bytes]:
@@ -109,6 +130,10 @@ def _normalize(document: dict[str, Any]) -> dict[str, Any]:
     }
     if isinstance(people := found.get("people"), dict):
         found["people"] = {name: digits(key) for name, key in people.items()}
+    for bank in found["monitoring"] if isinstance(found.get("monitoring"), list) else ():
+        if isinstance(bank, dict) and isinstance(officers := bank.get("officers"), dict):
+            bank["officers"] = {name: digits(key) for name, key in officers.items()}
+            bank["trusted_until"] = digits(bank.get("trusted_until", ""))
     if percent := _PERCENT.fullmatch(str(found.get("notice_from"))):
         found["notice_from"] = int(percent[1])
     return found
@@ -132,4 +157,25 @@ def _validation_errors(config: FraudConfig) -> list[str]:
         faults.append("account: must be 40 hex digits")
     if not 1 <= config.notice_from <= 100:
         faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
+    faults += _monitoring_errors(config.monitoring)
     return faults + address_errors("listen", config.listen)
+
+
+def _monitoring_errors(banks: tuple[MonitoredBank, ...]) -> list[str]:
+    errors = []
+    for at, each in enumerate(banks):
+        where = f"monitoring[{at}]"
+        if any(other.bank == each.bank for other in banks[:at]):
+            errors.append(f"{where}: bank {each.bank} is listed twice")
+        errors += [
+            f"{where}.officers: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting "
+            "with 02 or 03"
+            for name, key in each.officers.items()
+            if not _KEY.fullmatch(key)
+        ]
+        if len(set(each.officers.values())) < max(2, len(each.officers)):
+            errors.append(
+                f"{where}.officers: list at least two officers, each with a different key, "
+                "because authors cannot activate their own rules"
+            )
+    return errors

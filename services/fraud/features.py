@@ -11,6 +11,7 @@ suspicious is left to `services.fraud.models`.
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -222,13 +223,22 @@ class PaymentHistory:
             _record_transfer(payment, payer, self._touched(payment.payee, payment))
         self._forget()
 
+    def activity(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
+        """Return an account's history in the payment's asset, or None if it has none or it has
+        expired. The caller must not modify it.
+        """
+        found = self._pasts.get(_key(account, payment))
+        return (
+            None if found is None or payment.time_ms - found.last_ms > HISTORY_EXPIRY_MS else found
+        )
+
     def part(self, payment: ObservedPayment) -> "PaymentHistory":
         """Return an independent copy of the payer's history, to which payments that are not on the
         ledger yet can be added.
         """
         found = PaymentHistory()
         found.position, found.time_ms = self.position, self.time_ms
-        past = self._past(payment.payer, payment)
+        past = self.activity(payment.payer, payment)
         if past is not None:
             found._pasts[_key(payment.payer, payment)] = past.copy()
         elif (last_ms := self._last_ms(payment.payer, payment)) is not None:
@@ -243,8 +253,8 @@ class PaymentHistory:
         """
         return _compare(
             payment,
-            part._past(payment.payer, payment),
-            self._past(payment.payee, payment),
+            part.activity(payment.payer, payment),
+            self.activity(payment.payee, payment),
             part._idle_ms(payment.payer, payment),
             self._idle_ms(payment.payee, payment),
         )
@@ -284,12 +294,6 @@ class PaymentHistory:
         memory._expired, memory.version = OrderedDict(dump.expired), dump.version
         return memory
 
-    def _past(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
-        found = self._pasts.get(_key(account, payment))
-        return (
-            None if found is None or payment.time_ms - found.last_ms > HISTORY_EXPIRY_MS else found
-        )
-
     def _last_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
         key = _key(account, payment)
         past = self._pasts.get(key)
@@ -307,7 +311,7 @@ class PaymentHistory:
         return idle_ms
 
     def _touched(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
-        past = self._past(account, payment) or AccountActivity(payment.time_ms, payment.time_ms)
+        past = self.activity(account, payment) or AccountActivity(payment.time_ms, payment.time_ms)
         last_ms = self._last_ms(account, payment)
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
         if idle_ms > past.idle_ms or past.woke_ms <= payment.time_ms - WEEK_MS:
@@ -333,6 +337,10 @@ class PaymentHistory:
 
 def _key(account: bytes, payment: ObservedPayment) -> bytes:
     return account + payment.asset.encode()
+
+
+Inspector = Callable[[PaymentHistory, ObservedPayment], None]
+"""A callback that reads the history just before a payment is added to it."""
 
 
 class _Dump(Struct, array_like=True):

@@ -27,6 +27,9 @@ class FraudServiceStatus(Collector):
     noticed: int = 0
     answered: int = 0
     health: Health | None = None
+    rule_alerts: int = 0
+    rule_errors: int = 0
+    """Number of banks whose latest decision on monitoring rules could not be applied."""
 
     @property
     def missing(self) -> list[str]:
@@ -49,11 +52,13 @@ class FraudServiceStatus(Collector):
             ("score_drift", now.is_score_drift, "1 while the share of anomalous payments is far above normal."),
             ("feature_drift", len(now.drifted), "Number of features whose distribution has drifted from the training data."),
             ("models_fault", bool(self.models_fault), "1 while a model or a model decision fails verification."),
+            ("rule_errors", self.rule_errors, "Number of banks whose monitoring rules or their approval log fail verification."),
         ):  # fmt: skip
             yield GaugeMetricFamily(f"tallystick_fraud_{name}", says, float(value))
         for name, value, says in (
             ("payments", self.payments, "Payments processed."),
             ("noticed", self.noticed, "Payments with a high score."),
             ("answered", self.answered, "Scores signed before the payment was ordered."),
+            ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):
             yield CounterMetricFamily(f"tallystick_fraud_{name}", says, value)

@@ -9,6 +9,8 @@ from msgspec import Struct
 
 NO_LIMIT: Final = 0
 NO_THRESHOLD: Final = 0
+UNSPECIFIED: Final = -1
+"""The value of a bank or tier that the source of a payment does not state."""
 
 
 class CustomerKind(IntEnum):
@@ -67,6 +69,10 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """The legal reporting threshold of the asset at that time, or `NO_THRESHOLD`."""
     payer_kind: CustomerKind = CustomerKind.UNKNOWN
     payee_kind: CustomerKind = CustomerKind.UNKNOWN
+    payee_bank: int = UNSPECIFIED
+    tier: int = UNSPECIFIED
+    """The payer's limit tier at that time."""
+    payee_tier: int = UNSPECIFIED
 
 
 class LabelledPayment(Struct, frozen=True, gc=False):
@@ -75,6 +81,12 @@ class LabelledPayment(Struct, frozen=True, gc=False):
     payment: ObservedPayment
     pattern: str
     """The fraud pattern, or empty if the payment is believed to be legitimate."""
+    is_labelled: bool = True
+    """False if a history file has no label for the payment, or the case is undecided."""
+    row: int = 0
+    """The line or row number in a history file."""
+    id: str = ""
+    """The payment's identifier in a history file, if it has one."""
 
     @property
     def is_fraud(self) -> bool:

@@ -21,7 +21,13 @@ from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.fraud.payment_record import NO_LIMIT, ObservedPayment, PaymentResult
+from tallystick.services.fraud.feature_settings import FeatureSettings
+from tallystick.services.fraud.payment_record import (
+    NO_LIMIT,
+    UNSPECIFIED,
+    ObservedPayment,
+    PaymentResult,
+)
 
 BEFORE_ALL: Final = -1
 """The position before the first payment."""
@@ -70,7 +76,8 @@ def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> Paym
         select(
             rows.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
             rows.amount_minor, rows.status, rows.cause, _tier_then(look, payer.c.number, payer.c.tier),
-            payer.c.participant, rows.digest_end,
+            payer.c.participant, rows.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
+            func.coalesce(_tier_then(look, payee.c.number, payee.c.tier), UNSPECIFIED),
         )
         .join_from(payments, blocks, blocks.c.height == height_in(rows.position))
         .join(payer, payer.c.number == rows.payer)
@@ -90,15 +97,17 @@ def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> Paym
     ).all()  # fmt: skip
     limits = _caps(limits_by_height(look))
     read = []
-    for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *names in found:
+    for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *others in found:
+        bank, digest_end, payee_bank, payee_tier = others
         went = _classify_outcome(status, cause)
         if went is not None:
             limit = limits(place >> INDEX_BITS).get((code, tier), NO_LIMIT)
             read.append(
                 ObservedPayment(
-                    place, time_ms, payer_id, payee_id, code, amount, went, limit, *names
+                    place, time_ms, payer_id, payee_id, code, amount, went, limit, bank, digest_end,
+                    payee_bank=payee_bank, tier=tier, payee_tier=payee_tier,
                 )
-            )
+            )  # fmt: skip
     until = newest if len(found) < payments_max else found[-1].position
     changed = look.connection.scalar(select(func.max(look.tables.changes.c.position))) or 0
     return PaymentBatch(read, until, look.as_of, limits(look.as_of.height + 1), changed)
@@ -113,12 +122,16 @@ def poll_payments(look: ReadSnapshot, position: int, payments_max: int) -> Payme
     return None if is_all else payments_after(look, position, payments_max)
 
 
-async def all_payments(books: Books, payments_max: int) -> AsyncIterator[Sequence[ObservedPayment]]:
-    """Yield all payments in the books database, in batches of up to `payments_max`."""
+async def all_payments(
+    books: Books, payments_max: int, settings: FeatureSettings | None = None
+) -> AsyncIterator[Sequence[ObservedPayment]]:
+    """Yield all payments in the books database, in batches of up to `payments_max`, with the
+    thresholds and kinds of customer in `settings`.
+    """
     until = BEFORE_ALL
     while True:
         read = await books.ask(payments_after, until, payments_max)
-        yield read.payments
+        yield read.payments if settings is None else list(map(settings.apply, read.payments))
         if read.is_level:
             return
         until = read.until
@@ -147,7 +160,7 @@ def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
 def _tier_then(
     look: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
-    """Return a SQL expression for the limit tier that the payer had at the time of the payment.
+    """Return a SQL expression for the limit tier that an account had at the time of the payment.
 
     That is the tier before the first later change, or the current tier if it has not changed since.
     """

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.services.fraud.account_profile import LAST_MAX
-from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.features import Features, Inspector, PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
 PAYERS_MAX: Final = 20_000
@@ -45,9 +45,11 @@ class InFlightPayments:
             limit=PAYERS_MAX
         )
 
-    def features(self, payment: ObservedPayment) -> Features:
+    def features(self, payment: ObservedPayment, inspect: Inspector | None = None) -> Features:
         """Return the features of a payment that is not yet ordered, and include it in the features
         of the payer's later payments.
+
+        `inspect` receives a history that is complete for the payer only.
         """
         key = payment.payer, payment.asset
         in_flight = self._payers.use(key, _PayerInFlight())
@@ -66,9 +68,13 @@ class InFlightPayments:
                     _as_if_settled(in_flight.part, each)
             payment = replace(payment, time_ms=max(payment.time_ms, in_flight.part.time_ms))
             found = self._memory.features_after(in_flight.part, payment)
+            if inspect is not None:
+                inspect(in_flight.part, payment)
             _as_if_settled(in_flight.part, payment)
         else:
             found = self._memory.features(payment)
+            if inspect is not None:
+                inspect(self._memory, payment)
         in_flight.payments = [*in_flight.payments[1 - LAST_MAX :], payment]
         return found
 

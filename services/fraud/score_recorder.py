@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 from sqlalchemy import Connection, delete, func, insert, select
 
+from tallystick.services.books.store.alerts import NewAlert, raise_alerts
 from tallystick.services.books.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
@@ -92,6 +93,7 @@ class ResultBuffer:
         """
         self.until = self.written_until = until
         self.notices: list[dict[str, Any]] = []
+        self.rule_alerts: list[NewAlert] = []
         self.stretches: dict[int, ScoredRange] = {}
         self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
         self._high_from = high_from
@@ -142,6 +144,7 @@ class ResultBuffer:
     def written(self) -> None:
         """Clear the buffer after a successful `write`."""
         self.notices, self.stretches, self.written_until = [], {}, self.until
+        self.rule_alerts = []
 
     def _has_room(self, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
@@ -155,8 +158,8 @@ def write(connection: Connection, record: ResultBuffer, health: Health, now_ms: 
     alerts are never changed because an officer may have read them.
 
     Raises:
-        SetBack: Earlier results are missing from the database. Continuing would leave those
-            payments permanently without alerts.
+        RecordedScoresLost: Earlier results are missing from the database. Continuing would leave
+            those payments permanently without alerts.
     """
     if recorded_until(connection) < record.written_until:
         raise RecordedScoresLost
@@ -167,6 +170,7 @@ def write(connection: Connection, record: ResultBuffer, health: Health, now_ms: 
             del some[position]
         if some:
             connection.execute(insert(NOTICES), list(some.values()))
+    raise_alerts(connection, record.rule_alerts)
     for each in record.stretches.values():
         connection.execute(delete(STRETCHES).where(STRETCHES.c.after == each.after))
         connection.execute(insert(STRETCHES), msgspec.structs.asdict(each))

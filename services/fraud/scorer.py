@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store.fraud_tables import DriftedFeature, Reason
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, drifted
 from tallystick.services.fraud.explanations import reasons_for
-from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.features import Features, Inspector, PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST, OnlineTrees
 from tallystick.services.fraud.models.score_scale import Model
@@ -81,11 +81,13 @@ class PaymentScorer:
                 found.append(ScoredPayment(payment, features, mark, trees))
         return found
 
-    def take_all(self, payments: Sequence[ObservedPayment]) -> list[ScoredPayment]:
+    def take_all(
+        self, payments: Sequence[ObservedPayment], inspect: Inspector | None = None
+    ) -> list[ScoredPayment]:
         """Add payments from the ledger to the account history, and return their fraud scores.
 
         A held payment is not scored again when it is released. A payment's own outcome never
-        affects its score.
+        affects its score. `inspect` is called for every payment.
         """
         compared, found = [], list[ScoredPayment]()
         for payment in payments:
@@ -94,6 +96,8 @@ class PaymentScorer:
                 if self.model is None:  # score before learning from the payment
                     found += self.scores(compared[-1:])
                 self.trees[payment.bank].learn(compared[-1][1], payment.time_ms)
+            if inspect is not None:
+                inspect(self.memory, payment)
             self.memory.take(payment)
         if self.model is not None:
             found = self.scores(compared)

@@ -34,6 +34,7 @@ from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.model_approval import DecisionLogReader
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
+from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, start_monitor
 from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
@@ -95,13 +96,17 @@ async def _resume(
     network = genesis_hash(books.genesis)
     until = await write_when_reachable(books.database, _begin, books.genesis)
     watch = load_state(config.state, network, until)
+    monitor = start_monitor(config, books.genesis)
     answers = None
     if signer is not None:
         statements = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
         answers = ScoreRequestHandler(books, watch, statements)
-    stream = ScoringStream(books, watch, ResultBuffer(until, config.notice_from * 100), answers)
+    stream = ScoringStream(
+        books, watch, ResultBuffer(until, config.notice_from * 100), answers, monitor=monitor
+    )
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)
+    _use_active_rules(stream)
     server = FraudHttpServer(stream.progress, answers, config.listen)
     try:
         await server.start()
@@ -134,13 +139,22 @@ def _begin(connection: Connection, genesis: Genesis) -> int:
 async def _poll_approvals(
     config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream
 ) -> None:
-    """Poll the decision log and switch models after an approval or a rollback."""
+    """Poll the decision logs, and switch models or rules after an approval or a rollback."""
     while True:
         await asyncio.sleep(APPROVAL_POLL_S)
+        _use_active_rules(stream)
         try:
             use_approved(config, approvals, stream)
         except OperationalError as error:
             _report_model_error(stream, str(error))
+
+
+def _use_active_rules(stream: ScoringStream) -> None:
+    """Switch the stream to each bank's active monitoring rules."""
+    stream.monitor.reload()
+    stream.progress.rule_errors = len(stream.monitor.errors)
+    if stream.monitor.active:
+        stream.watch.memory.require(FEATURE_VERSION)
 
 
 def use_approved(config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream) -> None:

@@ -1,4 +1,4 @@
-"""Follows the books database, scores each ordered payment, and records the results.
+"""Follows the books database, scores and monitors each ordered payment, and records the results.
 
 This module limits how much work is done between two score requests, and backs off when CPU is
 scarce. Payments settle without the fraud service, so it must never take CPU time that nodes need.
@@ -22,6 +22,7 @@ from tallystick.services.books.reader import retry
 from tallystick.services.books.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import poll_payments
 from tallystick.services.fraud.score_recorder import ResultBuffer, write
@@ -55,8 +56,11 @@ class ScoringStream:
         watch: PaymentScorer,
         record: ResultBuffer,
         answers: ScoreRequestHandler | None = None,
+        *,
+        monitor: RuleMonitor | None = None,
     ) -> None:
         self.watch = watch
+        self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
         self._books, self._record, self._answers = books, record, answers
         self._until = watch.memory.position
@@ -119,7 +123,10 @@ class ScoringStream:
         for each in payments[:scored_before]:
             self.watch.remember(each)
         if new := payments[scored_before:]:
-            scores = self.watch.take_all(new)
+            scores = self.watch.take_all(new, self.monitor.inspect)
+            alerts = self.monitor.collect()
+            self._record.rule_alerts += alerts
+            self.progress.rule_alerts += len(alerts)
             self._record.count(scores, self.watch.digest, new[-1].position)
             by_position = {each.payment.position: each for each in scores}
             for each in new:

@@ -1,0 +1,1 @@
+"""Transaction monitoring: each bank's own rules, evaluated off the ledger."""

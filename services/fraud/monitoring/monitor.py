@@ -1,0 +1,151 @@
+"""Applies every bank's active rules to live payments, before and after they are ordered.
+
+Before ordering, `assess` decides whether the payer's bank holds a payment. After ordering,
+`inspect` queues the alerts, which `score_recorder` writes together with the stream's position.
+Nothing here logs a rule's name or thresholds, because one service can serve several banks.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import structlog
+
+from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.store.alerts import AlertDetails, AlertSide, AlertSource, NewAlert
+from tallystick.services.fraud.account_profile import HOUR_MS
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.monitoring.rule_store import RuleStore, check_bank, genesis_decimals
+from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, observations
+from tallystick.services.fraud.monitoring.variables import Observation
+from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tallystick.services.fraud.prescored_payments import InFlightPayments
+
+FEATURE_VERSION: Final = 2
+"""The feature version whose account history the rules read."""
+HOURLY_MAX: Final = 20
+"""Maximum number of alerts per rule and customer in one clock hour, not counting held payments."""
+HELD_MAX: Final = 50_000
+"""Maximum number of hold decisions that are remembered until their payments are ordered."""
+
+log = structlog.get_logger("fraud")
+
+
+class RuleMonitor:
+    """The active rules of all banks, and the alerts that the stream has not collected yet."""
+
+    def __init__(self, stores: Sequence[RuleStore] = ()) -> None:
+        self.active: dict[int, RuleSet] = {}
+        """The active rules by bank."""
+        self.errors: dict[int, str] = {}
+        """Why a bank's latest decision could not be applied, by bank."""
+        self._stores = stores
+        self._alerts: list[NewAlert] = []
+        self._held: BoundedCache[tuple[bytes, int], list[Hit]] = BoundedCache(limit=HELD_MAX)
+        self._hour = 0
+        self._in_hour = Counter[tuple[bytes, str]]()
+
+    def reload(self) -> None:
+        """Apply new activations and rollbacks. A bank whose log or file fails verification keeps
+        its current rules and is listed in `errors`.
+        """
+        for store in self._stores:
+            try:
+                version, current = store.state().running, self.active.get(store.bank)
+                if version is not None and (current is None or current.version != version):
+                    self.active[store.bank] = store.load(version)
+                    log.info("monitoring rules activated", bank=store.bank, version=version[:12])
+                self.errors.pop(store.bank, None)
+            except OperationalError as error:
+                if self.errors.get(store.bank) != str(error):
+                    log.error("cannot load monitoring rules", bank=store.bank, why=str(error))
+                self.errors[store.bank] = str(error)
+
+    def assess(
+        self, payment: ObservedPayment, in_flight: InFlightPayments
+    ) -> tuple[Features, bool]:
+        """Return the features of a payment that is not ordered yet, and whether the rules of the
+        payer's bank hold it.
+
+        This replaces a call to `in_flight.features`. The payer's earlier in-flight payments count
+        as settled, so simultaneous payments cannot evade a rule.
+        """
+        rules, hits = self.active.get(payment.bank), list[Hit]()
+        if rules is None or not any(each.action == "hold" for each in rules.rules):
+            return in_flight.features(payment), False
+
+        def evaluate(history: PaymentHistory, timed: ObservedPayment) -> None:
+            seen = Observation(history, timed, "outgoing")
+            hits.extend(each for each in rules.hits(seen) if each.rule.action == "hold")
+
+        features = in_flight.features(payment, evaluate)
+        if hits:
+            self._held.put((payment.payer, payment.digest_end), hits)
+        return features, bool(hits)
+
+    def inspect(self, history: PaymentHistory, payment: ObservedPayment) -> None:
+        """Queue the alerts for an ordered payment. `history` must not contain the payment yet."""
+        hits: dict[tuple[int, str], Hit] = {}
+        for bank in dict.fromkeys((payment.bank, payment.payee_bank)):
+            if (rules := self.active.get(bank)) is not None:
+                for seen in observations(bank, history, payment):
+                    hits |= {(bank, each.rule.name): each for each in rules.hits(seen)}
+        if payment.went.is_new:
+            # The reviewer needs the values that caused the hold, even if they have changed since.
+            earlier = self._held.get((payment.payer, payment.digest_end)) or ()
+            hits |= {(each.bank, each.rule.name): each for each in earlier}
+        for each in hits.values():
+            if payment.went is PaymentResult.WAITS or self._is_within_limit(each, payment):
+                self._alerts.append(_alert(each, payment))
+
+    def collect(self) -> list[NewAlert]:
+        """Return the queued alerts and empty the queue."""
+        found, self._alerts = self._alerts, []
+        return found
+
+    def _is_within_limit(self, hit: Hit, payment: ObservedPayment) -> bool:
+        if payment.time_ms // HOUR_MS != self._hour:
+            self._hour, self._in_hour = payment.time_ms // HOUR_MS, Counter()
+        self._in_hour[hit.customer, hit.rule.name] += 1
+        return self._in_hour[hit.customer, hit.rule.name] <= HOURLY_MAX
+
+
+def start_monitor(config: FraudConfig, genesis: Genesis) -> RuleMonitor:
+    """Load the active rules of every bank in fraud.toml.
+
+    Raises:
+        OperationalError: A bank is unknown, or its rules fail verification. Starting without them
+            would leave payments unmonitored permanently, whereas a later start catches up.
+    """
+    for each in config.monitoring:
+        check_bank(each.bank, genesis)
+    decimals = genesis_decimals(genesis)
+    monitor = RuleMonitor([RuleStore(config.rules, each, decimals) for each in config.monitoring])
+    monitor.reload()
+    if monitor.errors:
+        raise OperationalError("; ".join(monitor.errors.values()))
+    return monitor
+
+
+def _alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
+    rule = hit.rule
+    facts = (
+        ("Rule", rule.description or rule.name),
+        ("Rule action", rule.action),
+        ("Rule version", hit.version[:12]),
+    )
+    return NewAlert(
+        AlertSource.RULE,
+        hit.bank,
+        # The key omits the version, so rescoring under newer rules does not repeat an alert.
+        key=f"{payment.position} {rule.name}",
+        title=rule.name,
+        raised_ms=payment.time_ms,
+        account=hit.customer,
+        side=AlertSide(rule.scope.direction),
+        position=payment.position,
+        details=AlertDetails(hit.reasons(), facts),
+    )

@@ -1,0 +1,93 @@
+"""Parses and formats the quantities in rule conditions: amounts, durations, percentages and counts.
+
+Every quantity is an integer: minor units, milliseconds, percent or a count.
+"""
+
+import re
+from decimal import Decimal
+from enum import Enum
+from typing import Final, NamedTuple
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.money import format_amount, parse_amount
+from tallystick.services.fraud.account_profile import DAY_MS, HOUR_MS
+from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
+
+_MINUTE_MS: Final = 60_000
+_DURATION_UNITS: Final = {
+    name: length_ms
+    for length_ms, names in (
+        (1_000, "s sec secs second seconds"),
+        (_MINUTE_MS, "min mins minute minutes"),
+        (HOUR_MS, "h hr hrs hour hours"),
+        (DAY_MS, "d day days"),
+        (7 * DAY_MS, "w week weeks"),
+    )
+    for name in names.split()
+}
+_DURATION: Final = re.compile(r"([0-9]{1,9}(?:[.,][0-9]{1,2})?)\s*([a-z]+)")
+_WHOLE: Final = r"([0-9]{1,9}|[0-9]{1,3}(?:,[0-9]{3}){1,2})"
+_PERCENT: Final = re.compile(_WHOLE + r"\s*(?:%|percent)")
+_COUNT: Final = re.compile(_WHOLE)
+
+
+class Unit(Enum):
+    """The unit of a variable. The value is an example of a threshold."""
+
+    AMOUNT = "2,500.00"
+    DURATION = "3 days"
+    PERCENT = "80 %"
+    COUNT = "5"
+
+
+class Asset(NamedTuple):
+    """An asset's code and number of decimal places."""
+
+    code: str
+    decimals: int
+
+
+def parse_quantity(text: str, unit: Unit, asset: Asset) -> int:
+    """Convert a threshold as an officer writes it to an integer.
+
+    Raises:
+        ValueError: The text is not a quantity of this unit, or it is ambiguous.
+    """
+    if unit is Unit.AMOUNT:
+        try:
+            plain = plain_amount(text, asset.code, asset.decimals, decimal_sign([(0, text)]))
+            return parse_amount(plain, asset.decimals, minimum_minor=0)
+        except Refused as refused:
+            # Each threshold is read on its own, unlike the amounts of a payment file.
+            unrelated = ", and no other amount in the file shows which"
+            raise ValueError(refused.detail.replace(unrelated, "")) from None
+    if unit is Unit.DURATION:
+        found = _DURATION.fullmatch(text.lower())
+        if found and found[2] in _DURATION_UNITS:
+            return int(Decimal(found[1].replace(",", ".")) * _DURATION_UNITS[found[2]])
+        raise ValueError(
+            f"{text!r} is not a duration; write a number with minutes, hours, days or weeks, "
+            f"such as {unit.value}"
+        )
+    if found := (_PERCENT if unit is Unit.PERCENT else _COUNT).fullmatch(text.lower()):
+        return int(found[1].replace(",", ""))
+    expected = "a whole percentage" if unit is Unit.PERCENT else "a whole number"
+    raise ValueError(f"{text!r} is not {expected}; write a value such as {unit.value}")
+
+
+def format_quantity(value: int, unit: Unit, asset: Asset) -> str:
+    """Format a quantity for an officer. A duration is shown in its two largest units."""
+    if unit is Unit.AMOUNT:
+        whole, point, fraction = format_amount(value, asset.decimals).partition(".")
+        return f"{int(whole):,}{point}{fraction} {asset.code}"
+    if unit is not Unit.DURATION:
+        return f"{value:,} %" if unit is Unit.PERCENT else f"{value:,}"
+    parts = [
+        (value // DAY_MS, "day"),
+        (value % DAY_MS // HOUR_MS, "hour"),
+        (value % HOUR_MS // _MINUTE_MS, "minute"),
+        (value % _MINUTE_MS // 1_000, "second"),
+    ]
+    first = next((at for at, (count, _) in enumerate(parts) if count), 0)
+    shown = [f"{n} {name}{'s' * (n != 1)}" for n, name in parts[first : first + 2] if n]
+    return " ".join(shown) or "0 seconds"

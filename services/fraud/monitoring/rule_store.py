@@ -1,0 +1,148 @@
+"""Stores the versions of each bank's rules, with the signed log that says which one is active.
+
+    rules/2/decisions.jsonl     the log, in the format of `model_approval`
+    rules/2/<version>.toml      a proposed file, named after its hash
+
+Each bank has its own directory, log and officers, so file permissions can keep banks apart.
+"""
+
+import secrets
+from collections.abc import Mapping
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.fraud.config import MonitoredBank
+from tallystick.services.fraud.model_approval import (
+    ApprovalState,
+    DecisionKind,
+    DecisionLogReader,
+    Key,
+    LogPolicy,
+    check_signer,
+    decide,
+)
+from tallystick.services.fraud.monitoring.rule_file import parse_rules
+from tallystick.services.fraud.monitoring.rules import RuleSet
+from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
+
+_POLICY: Final = LogPolicy("rule set", "proposed", "[monitoring.officers]", has_fallback=False)
+
+
+def read_rule_file(path: Path) -> bytes:
+    """Read a rule file, up to one byte more than `parse_rules` accepts."""
+    with path.open("rb") as file:
+        return file.read(FILE_BYTES_MAX + 1)
+
+
+def genesis_decimals(genesis: Genesis) -> dict[str, int]:
+    """Return the decimal places of the assets in the genesis document."""
+    return {each.code: each.exponent for each in genesis.assets}
+
+
+def check_bank(bank: int, genesis: Genesis) -> None:
+    """Raise `OperationalError` unless the network has a bank with this number."""
+    if all(each.id != bank for each in genesis.participants):
+        known = ", ".join(f"{each.id} ({each.name})" for each in genesis.participants)
+        raise OperationalError(f"the network has no bank {bank}; its banks are {known}")
+
+
+class RuleStore:
+    """One bank's rule versions and decision log. Every method may raise `OperationalError`."""
+
+    def __init__(self, rules: Path, settings: MonitoredBank, decimals: Mapping[str, int]) -> None:
+        """`rules` is the directory of all banks. `decimals` is as in `parse_rules`."""
+        self.bank = settings.bank
+        self.folder = rules / str(settings.bank)
+        self._settings, self._decimals = settings, decimals
+        self._log = DecisionLogReader(self.folder, settings.keys, settings.trusted_until, _POLICY)
+
+    def state(self) -> ApprovalState:
+        """Verify the log, and return the active version (`running`) and the proposed one
+        (`shadow`).
+        """
+        return self._log.now()
+
+    def path(self, version: str) -> Path:
+        """Return the file of a version."""
+        return self.folder / f"{version}.toml"
+
+    def load(self, version: str) -> RuleSet:
+        """Return a stored version after verifying its hash."""
+        path = self.path(version)
+        try:
+            content = read_rule_file(path)
+        except OSError as error:
+            raise OperationalError(f"{path}: {error.strerror}") from None
+        if sha256(content).hexdigest() != version:
+            raise OperationalError(
+                f"{path} was modified after it was proposed; restore it, and propose changes "
+                "with `tallystick fraud rules propose`"
+            )
+        return replace(self._parse(content, str(path)), version=version)
+
+    def resolve(self, prefix: str) -> str:
+        """Return the only proposed version that starts with `prefix`."""
+        versions = self.state().authors
+        found = [each for each in versions if prefix and each.startswith(prefix.lower())]
+        if len(found) != 1:
+            known = ", ".join(each[:12] for each in list(versions)[-5:]) or "none"
+            raise OperationalError(
+                f"{prefix!r} matches {len(found)} versions of bank {self.bank}'s rules; latest "
+                f"versions: {known}"
+            )
+        return found[0]
+
+    def propose(self, content: bytes, source: str, name: str, signer: Key) -> str:
+        """Store a rule file, sign it as its author and return its version. It replaces any earlier
+        proposal that has not been activated.
+        """
+        self._parse(content, source)
+        check_signer(self._settings.keys, name, signer)
+        # The random value makes each proposal a new version with its own author. Otherwise one
+        # officer could propose and activate a colleague's old draft. It also prevents guessing
+        # thresholds from the hash.
+        stored = (
+            f"{read_toml(content)[1].rstrip()}\n\n# Proposal {secrets.token_hex(16)}\n".encode()
+        )
+        self._parse(stored, source)
+        version = sha256(stored).hexdigest()
+        self.folder.mkdir(mode=0o770, parents=True, exist_ok=True)
+        write_output(self.path(version), stored)
+        self._decide("made", version, name, signer)
+        return version
+
+    def activate(self, version: str, name: str, signer: Key) -> None:
+        """Activate the proposed version. The signer must not be its author."""
+        now = self.state()
+        if version not in (now.shadow, now.running):
+            raise OperationalError(
+                f"version {version[:12]} is not the current proposal; to use it, propose "
+                f"{self.path(version)} again"
+            )
+        self.load(version)
+        self._decide("approved", version, name, signer)
+
+    def roll_back(self, name: str, signer: Key) -> None:
+        """Reactivate the version that was active before the current one."""
+        for previous in self.state().approved[-2:-1]:
+            self.load(previous)
+        self._decide("back", "", name, signer)
+
+    def _decide(self, what: DecisionKind, version: str, name: str, signer: Key) -> None:
+        settings = self._settings
+        decide(
+            self.folder, settings.keys, what, version, name, signer, settings.trusted_until, _POLICY
+        )
+
+    def _parse(self, content: bytes, source: str) -> RuleSet:
+        found = parse_rules(content, source, self._decimals)
+        if found.bank != self.bank:
+            raise OperationalError(
+                f"{source} has rules for bank {found.bank}, not bank {self.bank}"
+            )
+        return found

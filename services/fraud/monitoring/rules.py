@@ -1,0 +1,160 @@
+"""Evaluates monitoring rules. A rule matches a payment in its scope if all its conditions are true.
+
+Evaluation is pure, so the stream, the check before ordering and a backtest agree on the same
+history. `rule_file` builds the rules.
+"""
+
+import operator
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from tallystick.services.fraud.features import UNKNOWN, PaymentHistory
+from tallystick.services.fraud.monitoring.quantities import Asset, format_quantity
+from tallystick.services.fraud.monitoring.variables import VARIABLES, Direction, Observation
+from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment
+
+Action = Literal["alert", "hold"]
+
+IS_UNKNOWN: Final = "is unknown"
+COMPARISONS: Final[Mapping[str, tuple[Callable[[int, int], bool], str]]] = {
+    ">=": (operator.ge, "at least"),
+    ">": (operator.gt, "more than"),
+    "<=": (operator.le, "at most"),
+    "<": (operator.lt, "less than"),
+    "=": (operator.eq, "exactly"),
+}
+"""Each operator's function, and its wording in an alert."""
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A comparison of one variable with a threshold."""
+
+    variable: str
+    operator: str
+    """A key of `COMPARISONS`, or `IS_UNKNOWN`."""
+    threshold: int = 0
+
+    def accepts(self, value: int) -> bool:
+        """Return whether the condition is true. An unknown value fails every comparison."""
+        if self.operator == IS_UNKNOWN:
+            return value == UNKNOWN
+        return value != UNKNOWN and COMPARISONS[self.operator][0](value, self.threshold)
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The payments to which a rule applies. An empty set does not restrict the scope."""
+
+    direction: Direction = "outgoing"
+    assets: frozenset[str] = frozenset()
+    customers: frozenset[CustomerKind] = frozenset()
+    counterparties: frozenset[CustomerKind] = frozenset()
+    tiers: frozenset[int] = frozenset()
+    exempt: frozenset[bytes] = frozenset()
+    """Accounts whose payments the rule skips, whether they are the payer or the payee."""
+
+    def covers(self, seen: Observation) -> bool:
+        """Return whether the payment is in this scope."""
+        payment = seen.payment
+        if seen.is_outgoing:
+            own, other, tier = payment.payer_kind, payment.payee_kind, payment.tier
+        else:
+            own, other, tier = payment.payee_kind, payment.payer_kind, payment.payee_tier
+        return (
+            seen.direction == self.direction
+            and (not self.assets or payment.asset in self.assets)
+            and (not self.customers or own in self.customers)
+            and (not self.counterparties or other in self.counterparties)
+            and (not self.tiers or tier in self.tiers)
+            and self.exempt.isdisjoint((payment.payer, payment.payee))
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """One monitoring rule."""
+
+    name: str
+    scope: Scope
+    conditions: tuple[Condition, ...]
+    action: Action = "alert"
+    description: str = ""
+    asset: Asset = Asset("", 0)  # noqa: RUF009  # a named tuple is immutable
+    """The asset of the rule's amounts, if it has any."""
+
+    def observe(self, seen: Observation) -> tuple[int, ...] | None:
+        """Return the observed value for each condition, or None if a condition is false."""
+        values = []
+        for each in self.conditions:
+            value = VARIABLES[each.variable].read(seen, self._in_band)
+            if not each.accepts(value):
+                return None
+            values.append(value)
+        return tuple(values)
+
+    def _in_band(self, amount_minor: int) -> bool:
+        return all(
+            each.accepts(amount_minor) for each in self.conditions if each.variable == "amount"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class RuleSet:
+    """One version of a bank's rules."""
+
+    bank: int
+    rules: tuple[Rule, ...]
+    """The enabled rules."""
+    version: str = ""
+    """The hash of the proposed file, or empty for a draft."""
+
+    def hits(self, seen: Observation) -> Iterator["Hit"]:
+        """Yield a hit for each rule that matches."""
+        for rule in self.rules:
+            if rule.scope.covers(seen) and (values := rule.observe(seen)) is not None:
+                yield Hit(self.bank, self.version, rule, seen.customer, values)
+
+
+@dataclass(frozen=True, slots=True)
+class Hit:
+    """A match of one rule, with the values that were observed."""
+
+    bank: int
+    version: str
+    rule: Rule
+    customer: bytes
+    values: tuple[int, ...]
+
+    def reasons(self) -> tuple[str, ...]:
+        """Return one sentence per variable, with its observed value and the rule's thresholds."""
+        asset, observed, required = self.rule.asset, {}, dict[str, list[str]]()
+        for each, value in zip(self.rule.conditions, self.values, strict=True):
+            variable = VARIABLES[each.variable]
+            if each.operator == IS_UNKNOWN:
+                shown = wanted = "unknown"
+            else:
+                shown = format_quantity(value, variable.unit, asset)
+                threshold = format_quantity(each.threshold, variable.unit, asset)
+                wanted = f"{COMPARISONS[each.operator][1]} {threshold}"
+            observed[variable.label] = shown
+            required.setdefault(variable.label, []).append(wanted)
+        return tuple(
+            f"{label}: {shown} (rule: {' and '.join(required[label])})"
+            for label, shown in observed.items()
+        )
+
+
+def observations(
+    bank: int, history: PaymentHistory, payment: ObservedPayment
+) -> Iterator[Observation]:
+    """Yield the views that a bank has of a payment outcome: none, one, or both.
+
+    The payer's bank sees every attempt, once. The payee's bank sees a payment when it settles,
+    which for a held payment is on release.
+    """
+    if payment.bank == bank and payment.went.is_new:
+        yield Observation(history, payment, "outgoing")
+    if payment.payee_bank == bank and payment.went.moves_money:
+        yield Observation(history, payment, "incoming")
