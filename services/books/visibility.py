@@ -76,6 +76,44 @@ VISIBLE_DETAILS: Final[Mapping[ViewerSide, frozenset[PaymentDetail]]] = MappingP
 """What each side may see. The payee's bank gets the receipt, as it does from any node. A token
 that is bound to accounts gets only redacted receipts, because findings show the payer's totals."""
 
+
+class ComplianceRole(StrEnum):
+    """A viewer's role in compliance work. An officer is a user with the scope `compliance`."""
+
+    BANK_OFFICER = "bank's officer"
+    BANK_STAFF = "bank's other staff"
+    SUPERVISOR_OFFICER = "supervisor's officer"
+    SUPERVISOR_STAFF = "supervisor's other staff"
+    CUSTOMER = "customer"
+    """A token that is bound to accounts or has no read scope."""
+
+
+class ComplianceDetail(StrEnum):
+    """A part of the compliance records that can be shown or hidden."""
+
+    CASES = "cases"
+    """The own bank's cases, with their alerts, thresholds, screened names, notes and decisions."""
+    STATISTICS = "statistics"
+    """Every bank's counts of holds and cases and its time to decide, without any customer."""
+    ACCESS_LOG = "access log"
+    """The own institution's access log."""
+
+
+VISIBLE_COMPLIANCE: Final[Mapping[ComplianceRole, frozenset[ComplianceDetail]]] = MappingProxyType(
+    {
+        ComplianceRole.BANK_OFFICER: frozenset(
+            {ComplianceDetail.CASES, ComplianceDetail.ACCESS_LOG}
+        ),
+        ComplianceRole.BANK_STAFF: frozenset(),
+        ComplianceRole.SUPERVISOR_OFFICER: frozenset(
+            {ComplianceDetail.STATISTICS, ComplianceDetail.ACCESS_LOG}
+        ),
+        ComplianceRole.SUPERVISOR_STAFF: frozenset({ComplianceDetail.STATISTICS}),
+        ComplianceRole.CUSTOMER: frozenset(),
+    }
+)
+"""What each role may see. Most of a bank's staff must not know that a customer is investigated."""
+
 RULED: Final = frozenset(
     {
         RejectReason.CAP_PER_PAYMENT,
@@ -135,3 +173,16 @@ class Viewer:
         """Return whether the viewer may read this account's history."""
         ours = self.bank is not None and self.bank == participant
         return self.everything or ours or account in self.accounts
+
+    def may_see(self, detail: ComplianceDetail, *, compliance: bool = False) -> bool:
+        """Return whether the viewer may see a part of the compliance records.
+
+        `compliance` is whether their token has that scope.
+        """
+        if self.everything:
+            roles = ComplianceRole.SUPERVISOR_STAFF, ComplianceRole.SUPERVISOR_OFFICER
+        elif self.bank is not None:
+            roles = ComplianceRole.BANK_STAFF, ComplianceRole.BANK_OFFICER
+        else:
+            roles = ComplianceRole.CUSTOMER, ComplianceRole.CUSTOMER
+        return detail in VISIBLE_COMPLIANCE[roles[compliance]]

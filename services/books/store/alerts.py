@@ -72,7 +72,7 @@ class NewAlert:
     """The payment's EIP-712 digest, if the alert is raised before the payment is ordered."""
     details: AlertDetails = field(default_factory=AlertDetails)
     subject_marks: tuple[str, ...] = ()
-    """Identifiers of the one person whom `screened_name` names. The default is the name alone."""
+    """Identifiers of the one person who was screened. The default is `screened_name` alone."""
 
 
 _DETAILS: Final = msgspec.json.Decoder(AlertDetails)
@@ -89,7 +89,7 @@ def raise_alerts(
     """Store the alerts whose idempotency keys are new, and return their number.
 
     An existing alert is never changed, because an officer may have read it. `vault` is required
-    if an alert has a screened name.
+    if an alert has a screened name or `subject_marks`.
     """
     dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
     # A concurrent writer may insert the same key between the check and the insert.
@@ -123,13 +123,18 @@ def alert_purpose(key: bytes) -> str:
     return "alert " + key.hex()
 
 
+def alert_id(key: bytes) -> str:
+    """Return an alert's public id. Row numbers would reveal how many alerts other banks have."""
+    return key[:8].hex()
+
+
 def _stored_key(alert: NewAlert) -> bytes:
     return sha256(msgspec.json.encode((alert.bank, alert.source, alert.key))).digest()
 
 
 def _row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
     details, person = msgspec.json.encode(alert.details), None
-    if name := alert.details.screened_name:
+    if (name := alert.details.screened_name) or alert.subject_marks:
         keys = present(vault, "an alert with a screened name requires the vault")
         person = keys.person(*(alert.subject_marks or (name_mark(name),)))
         details = keys.seal([person], details, alert_purpose(key))
