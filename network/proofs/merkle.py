@@ -56,6 +56,8 @@ class Tree:
         Groups of eight adjacent leaves share all but three siblings, so the shared part is computed
         once.
         """
+        if len(indexes) == 1:
+            return [self.path(indexes[0])]
         invariant(
             not indexes or (min(indexes) >= 0 and max(indexes) < self.size),
             "leaf index out of range",

@@ -8,16 +8,14 @@ receipts from 2,000 blocks.
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
 from tallystick.network.proofs.receipts import BUNDLE, Bundle2, Receipt
 from tallystick.node.api.ports import Ledger
-
-T = TypeVar("T")
 
 REST: Final = 2
 """Pause after each task, as a multiple of its duration. This limits such work to a third of the
@@ -51,7 +49,10 @@ class CpuThrottle:
 
     async def receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
         """Return the receipt at `height` and `index`, throttled unless the block is cached."""
-        return await self._of_block(reader, height, lambda: reader.receipt(height, index))
+        if reader.at_hand(height):
+            return reader.receipt(height, index)
+        async with self.turn():
+            return reader.receipt(height, index)
 
     async def bundle(
         self, reader: Ledger, height: int, indexes: Sequence[int], for_customer: bool = False
@@ -61,14 +62,12 @@ class CpuThrottle:
 
         If `for_customer` is True, the AML findings are removed.
         """
-        found = await self._of_block(reader, height, lambda: reader.bundle(height, indexes))
+        if reader.at_hand(height):
+            found = reader.bundle(height, indexes)
+        else:
+            async with self.turn():
+                found = reader.bundle(height, indexes)
         if for_customer and isinstance(bundle := BUNDLE.decode_own(found), Bundle2):
             items = tuple(replace(each, findings=None) for each in bundle.items)
             return BUNDLE.encode(replace(bundle, items=items))
         return found
-
-    async def _of_block(self, reader: Ledger, height: int, make: Callable[[], T]) -> T:
-        if reader.at_hand(height):
-            return make()
-        async with self.turn():
-            return make()

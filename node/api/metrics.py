@@ -3,6 +3,7 @@ only routes and codes, never client data.
 """
 
 from collections.abc import Callable, Iterator
+from functools import cache
 
 from prometheus_client import CollectorRegistry, Counter
 from prometheus_client.core import GaugeMetricFamily
@@ -24,6 +25,8 @@ class Meters(RequestMeters):
             ("state", "reason"),
             registry=registry,
         )
+        self.transactions_with = cache(self.transactions.labels)
+        """Returns the series of `transactions` for a state and a reason code."""
         # Start at 0: Prometheus cannot see an increase in a series that appears with the first
         # refusal.
         self.transactions.labels("refused", RejectReason.OVERLOADED.code)

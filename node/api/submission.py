@@ -6,7 +6,6 @@ principal's participant and refuses other banks' accounts with FOREIGN_ACCOUNT.
 """
 
 import asyncio
-from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Annotated, Final, TypeVar
 
@@ -26,7 +25,7 @@ from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.schemas import TransactionsRequest
-from tallystick.node.api.submission_log import log_many, log_one, log_refused
+from tallystick.node.api.submission_log import Tally, count_results, log_many, log_one, log_refused
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server import bounds
@@ -51,6 +50,7 @@ it.
 RESULTS_AT_ONCE: Final = 64
 """Number of JSON results built per event loop iteration, about 3 ms of work."""
 _WAITS: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
+_WAIT_NUMBERS: Final = {wait.value: wait for wait in Wait}
 
 
 class BulkRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -105,11 +105,11 @@ async def _bulk_answer(request: web.Request, body: bytes) -> web.Response:
     _refuse_when_full(parts)  # the node may have filled up while the body arrived
     bulk = _bulk(body)
     count, most = len(bulk.transactions), parts.quotas.request_max(principal.participant)
-    answers = await _answers(
-        request, bulk.transactions, Wait(bulk.wait), bulk.timeout_ms, in_part=count > most
+    answers, tally = await _answers(
+        request, bulk.transactions, _WAIT_NUMBERS[bulk.wait], bulk.timeout_ms, in_part=count > most
     )
     response = overload_problem(answers) or await _binary(request, answers)
-    log_many(principal.name, answers)
+    log_many(principal.name, answers, tally)
     if count > most:
         response.headers[REQUEST_MAX] = str(most)
     return response
@@ -119,7 +119,7 @@ async def _json_answer(request: web.Request, body: bytes) -> web.Response:
     once = _wants_batches_once(request)
     asked = body_of(body, TransactionsRequest)
     raws = [bytes.fromhex(text.removeprefix("0x")) for text in asked.transactions]
-    answers = await _answers(request, raws, _WAITS[asked.wait], asked.timeout_ms)
+    answers, tally = await _answers(request, raws, _WAITS[asked.wait], asked.timeout_ms)
     if refusal := overload_problem(answers):
         return refusal
     results: list[schemas.TransactionResult] = []
@@ -139,7 +139,7 @@ async def _json_answer(request: web.Request, body: bytes) -> web.Response:
     if len(answers) == 1:
         log_one(request[PRINCIPAL].name, results[0])
     else:
-        log_many(request[PRINCIPAL].name, answers)
+        log_many(request[PRINCIPAL].name, answers, tally)
     if len(answers) == 1 and answers[0].state == "refused":
         return _single_refusal(answers[0], results[0])
     if once:
@@ -180,6 +180,8 @@ async def read_body(request: web.Request) -> bytes:
     """Read the whole request body. The client gets 408 if it does not arrive within `BODY_READ_S`,
     and 413 if it exceeds `BODY_BYTES_MAX`.
     """
+    if request.content.is_eof():  # a small body arrives with the headers, and needs no timer
+        return await request.read()
     try:
         async with asyncio.timeout(bounds.BODY_READ_S):
             return await request.read()
@@ -208,8 +210,9 @@ def _bulk(body: bytes) -> BulkRequest:
 
 async def _answers(
     request: web.Request, raws: Sequence[bytes], wait: Wait, timeout_ms: int, in_part: bool = False
-) -> tuple[Answer, ...]:
-    """Submit transactions, update the metrics and return one result per transaction.
+) -> tuple[tuple[Answer, ...], Tally]:
+    """Submit transactions, update the metrics, and return one result per transaction and their
+    counts.
 
     With `in_part`, submit only as many as the rate limit allows. Raises `Refused` if the request
     exceeds the per-request limit, or if there was no capacity and none of the transactions is
@@ -227,15 +230,15 @@ async def _answers(
         reason = RejectReason.QUOTA_SPENT if refusal is None else refusal.reason
         left = [Answer("refused", each, reason) for each in body_ids(raws[len(answers) :])]
         answers = (*answers, *left)
-    counted = Counter((a.state, a.reason) for a in answers)
-    if any(reason in TEMPORARY_REASONS for _, reason in counted):
+    counted = count_results(answers)
+    if not TEMPORARY_REASONS.isdisjoint([reason for _, reason in counted]):
         told = await resolve_duplicates(parts, request.app[TURNS], principal, raws, answers)
         if refusal is not None and told == answers:
             raise refusal
-        answers, counted = told, Counter((a.state, a.reason) for a in told)
+        answers, counted = told, count_results(told)
     for (state, why), count in counted.items():
-        parts.meters.transactions.labels(state, why.code if why else "").inc(count)
-    return answers
+        parts.meters.transactions_with(state, why.code if why else "").inc(count)
+    return answers, counted
 
 
 async def _submitted(
@@ -361,10 +364,10 @@ async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Respon
     """
     reader, turns = request.app[PARTS].node.reader, request.app[TURNS]
     is_customer = request[PRINCIPAL].is_customer
-    places: defaultdict[int, set[int]] = defaultdict(set)
+    places: dict[int, set[int]] = {}
     for answer in answers:
         if answer.state == "final":
-            places[answer.height].add(answer.index)
+            places.setdefault(answer.height, set()).add(answer.index)
     bundles: dict[int, bytes] = {}
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     for height, indexes in sorted(places.items()):

@@ -5,13 +5,13 @@ A single transaction is logged with its account, id and outcome. A batch is logg
 state and the block heights.
 """
 
-from collections import Counter
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import structlog
 
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.schemas import TransactionResult
 from tallystick.node.core.effects import Answer
 from tallystick.server.http.error_responses import OVERLOAD
@@ -20,6 +20,9 @@ HEIGHTS_MAX: Final = 16
 """Maximum block heights in one log line. A request of 2,048 transactions spans only a few
 blocks.
 """
+
+Tally: TypeAlias = dict[tuple[str, RejectReason | None], int]
+"""The number of a request's results with each state and reason."""
 
 log = structlog.get_logger("tallystick.api")
 
@@ -37,16 +40,30 @@ def log_one(principal: str, result: TransactionResult) -> None:
     )
 
 
-def log_many(principal: str, answers: Sequence[Answer]) -> None:
+def count_results(answers: Sequence[Answer]) -> Tally:
+    """Count results by state and reason, for the metrics and the log."""
+    tally: Tally = {}
+    for answer in answers:
+        kind = answer.state, answer.reason
+        tally[kind] = tally.get(kind, 0) + 1
+    return tally
+
+
+def log_many(principal: str, answers: Sequence[Answer], tally: Tally) -> None:
     """Log the counts per state and reason code for a request with several transactions."""
-    reasons = Counter(each.reason.code for each in answers if each.reason is not None)
+    states: dict[str, int] = {}
+    reasons: dict[str, int] = {}
+    for (state, reason), count in tally.items():
+        states[state] = states.get(state, 0) + count
+        if reason is not None:
+            reasons[reason.code] = reasons.get(reason.code, 0) + count
     heights = sorted({each.height for each in answers if each.state == "final"})
     log.info(
         "submitted",
         principal=principal,
         transactions=len(answers),
-        states=dict(Counter(each.state for each in answers)),
-        reasons=dict(reasons),
+        states=states,
+        reasons=reasons,
         heights=heights[:HEIGHTS_MAX],
     )
 

@@ -77,6 +77,14 @@ class Submit(Struct, frozen=True):
     participant: ParticipantId | None = None
 
 
+class SubmitMany(Struct, frozen=True):
+    """Several submissions that arrived together. They are admitted in one step and in order, and
+    each gets its own reply.
+    """
+
+    submits: tuple[Submit, ...]
+
+
 class ClientGone(Struct, frozen=True):
     """The client has stopped waiting for a submission. Its transactions are still processed."""
 
@@ -145,6 +153,7 @@ Event: TypeAlias = (
     | PeerDown
     | PeerFrame
     | Submit
+    | SubmitMany
     | ClientGone
     | ClockSet
     | ReadAtQuorum

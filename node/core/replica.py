@@ -35,6 +35,7 @@ from tallystick.node.core.events import (
     Persisted,
     ReadAtQuorum,
     Submit,
+    SubmitMany,
     Tick,
 )
 from tallystick.node.core.ledger import schema
@@ -194,10 +195,10 @@ class Replica:
                     self._caught_up(known, verdicts, now_ms)
                 else:
                     self.intake.on_checked(token, verdicts, now_ms, self._step)
-            case Submit() if not self.votes:
-                refuse_all(event, self._batches.submissions)
             case Submit():
-                self.intake.clients.on_submit(event, now_ms, self._step)
+                self._on_submit((event,), now_ms)
+            case SubmitMany(submits):
+                self._on_submit(submits, now_ms)
             case ClientGone(token):
                 self.intake.clients.on_gone(token)
                 self.reads.forget(token)
@@ -248,6 +249,13 @@ class Replica:
         if judging.lacks or self.catch_up.wants:
             on_its_way, step = self.intake.members.is_being_checked, self._step
             ask_for_missing(judging, self.catch_up, on_its_way, now_ms, self.peers, step)
+
+    def _on_submit(self, submits: tuple[Submit, ...], now_ms: int) -> None:
+        if self.votes:
+            self.intake.clients.on_submit(submits, now_ms, self._step)
+        else:
+            for submit in submits:
+                refuse_all(submit, self._batches.submissions)
 
     def _serve_readers(self, now_ms: int) -> None:
         if (round_ := self.reads.round_due(now_ms, self.ledger.members.epoch)) is not None:

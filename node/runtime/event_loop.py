@@ -38,7 +38,6 @@ from tallystick.node.core.effects import (
 )
 from tallystick.node.core.events import (
     BodiesChecked,
-    ClientGone,
     ClockSet,
     Event,
     Forget,
@@ -46,7 +45,6 @@ from tallystick.node.core.events import (
     PeerFrame,
     PeerUp,
     Persisted,
-    Submit,
     Tick,
     Wait,
 )
@@ -56,6 +54,7 @@ from tallystick.node.runtime.crash_report import TRACE_EVENTS_MAX, write_diagnos
 from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
 from tallystick.node.runtime.leadership import Leadership
 from tallystick.node.runtime.signature_workers import SLICE, Verifiers
+from tallystick.node.runtime.submissions import Submissions
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.timer import DeadlineTimer
 
@@ -81,16 +80,6 @@ class FinalBlockNotifier:
             self._next.set_result(None)
             self._next = None
 
-
-SUBMISSIONS_MAX = 8_192
-"""Maximum concurrent submissions awaiting a response. Each holds a future and a client
-connection.
-"""
-
-STATUS_GRACE_SECONDS = 2.0
-"""Extra time that a timed-out submission waits for the core to report its progress, enough for a
-few synced writes.
-"""
 
 _log = structlog.get_logger("driver")
 
@@ -190,8 +179,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._diagnosis_folder = diagnosis_folder
         self._signer = signer
         self._pending: deque[_Pending] = deque()
-        self._submissions: dict[int, asyncio.Future[tuple[Answer, ...]]] = {}
         self._tokens = count(1)
+        self._submissions = Submissions(self._step, self._tokens)
         self.leadership = Leadership(
             self._step, lambda: replica.leads, self._tokens, self._why_not_running
         )
@@ -261,19 +250,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         """
         if not self._running:
             raise Refused(RejectReason.NOT_READY, self._halted or "")
-        if len(self._submissions) >= SUBMISSIONS_MAX:
-            raise Refused(RejectReason.OVERLOADED, submissions_max=SUBMISSIONS_MAX)
-        token = next(self._tokens)
-        future = asyncio.get_running_loop().create_future()
-        self._submissions[token] = future
-        try:
-            self._step(Submit(token, tuple(bodies), wait, participant))
-            return await self._answered(token, future, timeout_s)
-        except asyncio.CancelledError:
-            self._step(ClientGone(token))
-            raise
-        finally:
-            del self._submissions[token]
+        return await self._submissions.submit(bodies, wait, participant, timeout_s)
 
     def forget(self, pairs: Pairs, read_at: int) -> None:
         """Ask the replica to prune old ledger rows as part of its next database write.
@@ -399,9 +376,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             case CheckBodies():
                 self._checks.put_nowait(outgoing)
             case Reply(token, answers):
-                future = self._submissions.get(token)
-                if future is not None and not future.done():
-                    future.set_result(answers)
+                self._submissions.reply(token, answers)
             case Readable(token):
                 self.leadership.readable(token)
             case Halt(sentence):
@@ -425,19 +400,6 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             )
             self._network.blame(NodeId(int(str(peer))))
         self._story.debug("trace", name=event.name, facts=event.facts)
-
-    async def _answered(
-        self, token: int, future: asyncio.Future[tuple[Answer, ...]], timeout_s: float
-    ) -> tuple[Answer, ...]:
-        done, _ = await asyncio.wait((future,), timeout=timeout_s)
-        if not done:
-            self._step(ClientGone(token))  # the core answers with what is durable so far
-            done, _ = await asyncio.wait((future,), timeout=STATUS_GRACE_SECONDS)
-        if not done:
-            raise OperationalError(
-                "timed out waiting for the node to report the submission's status"
-            )
-        return future.result()
 
     # Signature checks
 
@@ -501,7 +463,5 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             return {"unknown": str(error)}
 
     def _abandon(self, sentence: str) -> None:
-        for future in self._submissions.values():
-            if not future.done():
-                future.set_exception(OperationalError(f"{sentence}; the outcome is unknown"))
+        self._submissions.abandon(sentence)
         self.leadership.abandon(sentence)

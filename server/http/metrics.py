@@ -1,5 +1,7 @@
 """Prometheus metrics of HTTP requests, and the response to `/metrics`."""
 
+from functools import cache
+
 from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.exposition import choose_encoder
@@ -35,6 +37,11 @@ class RequestMeters:
             buckets=_SECONDS,
             registry=registry,
         )
+        # `labels` validates its arguments and takes a lock on every call.
+        self.requests_with = cache(self.requests.labels)
+        """Returns the series of `requests` for a route and a status."""
+        self.seconds_with = cache(self.seconds.labels)
+        """Returns the series of `seconds` for a route."""
 
 
 METRICS_READERS = frozenset({Scope.READ_ALL, Scope.READ_METRICS})

@@ -85,9 +85,7 @@ def make_application(
     """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
     `InvariantError` if a route has no handler.
     """
-    app = web.Application(
-        middlewares=[_answer_every_error, _check_access], client_max_size=bounds.BODY_BYTES_MAX
-    )
+    app = web.Application(middlewares=[_serve], client_max_size=bounds.BODY_BYTES_MAX)
     app[FRONT] = front
     app[PAGES] = set()
     app[TABLE] = {(route.method, route.path): route for route in routes}
@@ -132,20 +130,20 @@ async def _refuse_undeclared_routes(app: web.Application) -> None:
         )
 
 
-@web.middleware
-async def _check_access(request: web.Request, handler: Handler) -> web.StreamResponse:
-    route = _row(request)
+async def _admitted(
+    request: web.Request, handler: Handler, front: MiddlewareParts, route: Route | None
+) -> web.StreamResponse:
+    """Authorize a request, apply the rate limits and call its handler."""
     if route is None:
         if cors.is_preflight(request):
             return web.Response(status=204)
         return await handler(request)  # aiohttp's own 404 or 405
-    front = request.app[FRONT]
     principal = await front.gate.admitted(request, route)
     if principal is not None:
         await front.quotas.admit_request(principal.name, principal.participant, route.name)
         request[PRINCIPAL] = principal
-        if isinstance(request.protocol, Connection):
-            request.protocol.principal = principal.name
+        if isinstance(connection := request.protocol, Connection):
+            connection.principal = principal.name
         if not route.lasts:
             with front.quotas.under_way.of(principal.name, 1):
                 return await handler(request)
@@ -169,24 +167,30 @@ def _row(request: web.Request) -> Route | None:
 
 
 @web.middleware
-async def _answer_every_error(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _serve(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Run a request through the pipeline, count it, and return its response or error document."""
     began = time.perf_counter()
     request_ids.begin(request.headers)
-    if isinstance(request.protocol, Connection):
-        request.protocol.begin()
-    response = await _answered(request, handler)
-    route = _row(request)
-    name = route.name if route else "none"
+    if isinstance(connection := request.protocol, Connection):
+        connection.begin()
+    front, route = request.app[FRONT], _row(request)
+    try:
+        response = await _admitted(request, handler, front, route)
+    except Exception as error:  # noqa: BLE001  # every error is converted to a response
+        response = _error_response(request, error, front.voice)
+    name, status = route.name if route else "none", response.status
     seconds = time.perf_counter() - began
-    meters = request.app[FRONT].meters
-    meters.requests.labels(name, str(response.status)).inc()
+    front.meters.requests_with(name, status).inc()
     if not (route and route.lasts):
-        meters.seconds.labels(name).observe(seconds)
-    if response.status >= 400:  # logging is costly even when filtered out
-        log.debug("refused", route=name, status=response.status, seconds=round(seconds, 4))
-    if route and route.lasts and response.status in (429, 503):
+        front.meters.seconds_with(name).observe(seconds)
+    if status >= 400:  # logging is costly even when filtered out
+        log.debug("refused", route=name, status=status, seconds=round(seconds, 4))
+    if route and route.lasts and status in (429, 503):
         response = _for_event_source(request, response)
-    return await _delivered(request, response)
+    body = response.body if isinstance(response, web.Response) else None
+    if isinstance(body, bytes) and len(body) > _PIECE_BYTES and request.method != hdrs.METH_HEAD:
+        return await _delivered(request, response, body)
+    return response
 
 
 def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.StreamResponse:
@@ -204,14 +208,13 @@ def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.
     return web.Response(body=text, content_type=EVENTS)
 
 
-async def _delivered(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+async def _delivered(
+    request: web.Request, response: web.StreamResponse, body: bytes
+) -> web.StreamResponse:
     """Write a large response in chunks and return once the client has read most of it.
 
     A single write would be buffered in the TLS layer and escape the limit on unread response bytes.
     """
-    body = response.body if isinstance(response, web.Response) else None
-    if not isinstance(body, bytes) or len(body) <= _PIECE_BYTES or request.method == hdrs.METH_HEAD:
-        return response
     principal = request.get(PRINCIPAL)
     stream = web.StreamResponse(status=response.status, headers=response.headers)
     stream.content_length = len(body)
@@ -230,33 +233,27 @@ async def _delivered(request: web.Request, response: web.StreamResponse) -> web.
     return stream
 
 
-async def _answered(request: web.Request, handler: Handler) -> web.StreamResponse:
-    voice = request.app[FRONT].voice
-    try:
-        return await handler(request)
-    except Refused as refused:
-        return problem_of(refused, voice)
-    except web.HTTPException as error:
-        return problem_of_http(error, voice)
-    except web.RequestPayloadError:
-        return problem(
-            RejectReason.BAD_REQUEST, f"The request body is incomplete. {voice.nothing_done}"
-        )
-    except ConnectionError as error:
-        if request.transport is not None and not request.transport.is_closing():
-            log.exception("failure", method=request.method, path=request.path)
+def _error_response(request: web.Request, error: Exception, voice: ErrorStyle) -> web.Response:
+    """Convert an exception to a response, and log it if it is unexpected."""
+    match error:
+        case Refused():
+            return problem_of(error, voice)
+        case web.HTTPException():
+            return problem_of_http(error, voice)
+        case web.RequestPayloadError():
+            return problem(
+                RejectReason.BAD_REQUEST, f"The request body is incomplete. {voice.nothing_done}"
+            )
+        case ConnectionError() if request.transport is None or request.transport.is_closing():
+            log.debug("client gone", method=request.method, path=request.path, error=str(error))
+            return web.Response(status=CLIENT_GONE)  # only recorded in metrics
+        case OperationalError():
+            log.warning("unavailable", method=request.method, path=request.path, error=str(error))
+            return unavailable_problem(voice)
+        case _:
+            event = "broken invariant" if isinstance(error, InvariantError) else "failure"
+            log.error(event, method=request.method, path=request.path, exc_info=error)
             return internal_problem(voice)
-        log.debug("client gone", method=request.method, path=request.path, error=str(error))
-        return web.Response(status=CLIENT_GONE)  # only recorded in metrics
-    except OperationalError as error:
-        log.warning("unavailable", method=request.method, path=request.path, error=str(error))
-        return unavailable_problem(voice)
-    except InvariantError:
-        log.exception("broken invariant", method=request.method, path=request.path)
-        return internal_problem(voice)
-    except Exception:  # last resort: log the cause and return a generic error
-        log.exception("failure", method=request.method, path=request.path)
-        return internal_problem(voice)
 
 
 async def _set_headers(request: web.Request, response: web.StreamResponse) -> None:

@@ -10,6 +10,7 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache
 from itertools import islice
+from typing import Any
 
 from msgspec import Struct
 
@@ -21,6 +22,7 @@ their length.
 DEPTH_MAX = 6
 ITEMS_MAX = 64
 
+_NUMBERS = (bool, int, float)
 _SECRET = re.compile(
     r"secret|passw|private|credential|authori[sz]ation|bearer|jwt|mnemonic|passphrase"
     r"|(^|_)(seed|pem|token|cookie)(_|$)|(vote|tls|signing|spend)_key$",
@@ -42,28 +44,38 @@ def plain(value: object, depth: int = DEPTH_MAX) -> object:
     """Convert a value to a JSON-serializable form, with limited depth and size and with secrets
     redacted.
     """
-    if value is None or isinstance(value, bool | int | float):
+    if depth and type(value) is dict:  # the checks below are slow, and log lines have many of these
+        return plain_fields(value, depth)
+    if depth and type(value) is list:
+        return [plain(item, depth - 1) for item in value[:ITEMS_MAX]]
+    if value is None or isinstance(value, _NUMBERS):
         return value
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, str):
-        # Few strings contain either marker, and the regular expression is ten times slower.
-        suspect = "PRIVATE KEY" in value or "eyJ" in value
-        return REDACTED if suspect and _PEM.search(value) else value
+        return _text(value)
     if isinstance(value, bytes | bytearray | memoryview):
         shown = bytes(value[:BYTES_SHOWN_MAX]).hex()
         return shown if len(value) <= BYTES_SHOWN_MAX else f"{shown}… ({len(value)} bytes)"
     if depth == 0:
         return "…"
     if isinstance(value, Struct):
-        return _named({name: getattr(value, name) for name in value.__struct_fields__}, depth)
+        return plain_fields({name: getattr(value, name) for name in value.__struct_fields__}, depth)
     if is_dataclass(value) and not isinstance(value, type):
-        return _named({field.name: getattr(value, field.name) for field in fields(value)}, depth)
+        return plain_fields(
+            {field.name: getattr(value, field.name) for field in fields(value)}, depth
+        )
     if isinstance(value, Mapping):
-        return _named(value, depth)
+        return plain_fields(value, depth)
     if isinstance(value, list | tuple | set | frozenset):
         return [plain(item, depth - 1) for item in list(value)[:ITEMS_MAX]]
     return f"<{type(value).__name__}>"
+
+
+def _text(value: str) -> str:
+    # Few strings contain either marker, and the regular expression is ten times slower.
+    suspect = "PRIVATE KEY" in value or "eyJ" in value
+    return REDACTED if suspect and _PEM.search(value) else value
 
 
 @lru_cache(maxsize=1_024)
@@ -74,10 +86,15 @@ def _field(name: str) -> tuple[str, bool]:
     return str(plain(name, 0)), is_secret_name(name)
 
 
-def _named(pairs: Mapping[object, object], depth: int) -> dict[str, object]:
+def plain_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[str, object]:
+    """Apply `plain` to a mapping, and redact the fields with secret-like names."""
     shown: dict[str, object] = {}
     for key, value in islice(pairs.items(), ITEMS_MAX):
         name, hidden = _field(key if type(key) is str else str(plain(key, 0)))
-        secret = hidden and not isinstance(value, int)
-        shown[name] = REDACTED if secret else plain(value, depth - 1)
+        if hidden and not isinstance(value, int):
+            shown[name] = REDACTED
+        elif type(value) is str:
+            shown[name] = _text(value)
+        else:
+            shown[name] = plain(value, depth - 1)
     return shown

@@ -1,5 +1,6 @@
 """Configures structured JSON logging for a server process."""
 
+import json
 import logging
 import sys
 import threading
@@ -8,7 +9,7 @@ from typing import TextIO, cast
 
 import structlog
 
-from tallystick.server.process.log_redaction import plain
+from tallystick.server.process.log_redaction import plain_fields
 from tallystick.server.process.log_writer import LogOutput
 
 LOG = LogOutput()
@@ -37,10 +38,9 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
         structlog.processors.format_exc_info,
         _redacted,
     ]
-    render = structlog.processors.JSONRenderer()
     target: TextIO | LogOutput = stream or LOG
     structlog.configure(
-        processors=[structlog.contextvars.merge_contextvars, *shared, render],
+        processors=[structlog.contextvars.merge_contextvars, *shared, _rendered],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.WriteLoggerFactory(cast(TextIO, target)),
         cache_logger_on_first_use=False,
@@ -50,7 +50,7 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=[structlog.contextvars.merge_contextvars, *shared],
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, render],
+            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, _rendered],
         )
     )
     logging.captureWarnings(True)
@@ -89,6 +89,13 @@ def _log_what_nobody_caught() -> None:
 def _redacted(
     logger: object, method: str, event: structlog.typing.EventDict
 ) -> structlog.typing.EventDict:
+    if "_record" not in event:
+        return plain_fields(event)
+    # The standard library's logging passes these two to a later processor.
     kept = {key: event.pop(key) for key in ("_record", "_from_structlog") if key in event}
-    shown = plain(event)
-    return {**shown, **kept} if isinstance(shown, dict) else kept
+    return plain_fields(event) | kept
+
+
+def _rendered(logger: object, method: str, event: structlog.typing.EventDict) -> str:
+    """Return a redacted event as JSON. Its values are plain, so the default encoder suffices."""
+    return json.dumps(event)

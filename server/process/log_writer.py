@@ -8,6 +8,7 @@ formats the lines.
 import os
 import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -19,6 +20,12 @@ load.
 """
 PIECE_BYTES: Final = 64 * 1024
 """Maximum bytes per write call. It matches the pipe capacity, so that readers get whole lines."""
+BUSY_LINES_PER_S: Final = 100
+"""Rate above which lines are written in groups. Each wake-up of the writer thread takes the GIL
+from the event loop, which costs more than formatting the line.
+"""
+GROUP_SECONDS: Final = 0.05
+"""How long lines accumulate between two writes while the rate exceeds `BUSY_LINES_PER_S`."""
 FLUSH_TIMEOUT_SECONDS: Final = 1.0
 """How long an exiting process waits for its remaining log lines to be written."""
 
@@ -74,6 +81,8 @@ class LogOutput:
                 return len(text)
             self._waiting.append(line)
             self._waiting_bytes += len(line)
+            if not self._is_idle:
+                return len(text)  # the thread has been notified and will find this line
             self._is_idle = False
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="log", daemon=True)
@@ -92,13 +101,19 @@ class LogOutput:
             return self._changed.wait_for(lambda: self._is_idle, seconds)
 
     def _run(self) -> None:
+        second, count = 0, 0
         while True:
             lines = self._next()
             lost = self._put(lines)
             with self._changed:
                 self.dropped += lost
                 self._is_idle = not self._waiting
+                is_backlogged = self._waiting_bytes >= PIECE_BYTES
                 self._changed.notify_all()
+            now = int(time.monotonic())
+            second, count = now, len(lines) + (count if now == second else 0)
+            if count > BUSY_LINES_PER_S and not is_backlogged:
+                time.sleep(GROUP_SECONDS)
 
     def _next(self) -> list[bytes]:
         """Wait for queued lines and return as many as fit in one write, but at least one."""

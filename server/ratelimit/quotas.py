@@ -8,14 +8,16 @@ tests need not sleep.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 from limits import RateLimitItem, RateLimitItemPerSecond
 from limits.storage import MovingWindowSupport, Storage
 from limits.strategies import MovingWindowRateLimiter
+from msgspec import Struct
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import Refused
@@ -92,7 +94,7 @@ class WindowStore(Storage, MovingWindowSupport):
         `limit`.
         """
         now = self._now_s()
-        window = self._windows.use(key, _Window())
+        window = self._windows.put(key, self._windows.get(key) or _Window(), refresh=True)
         window.forget_before(now - expiry)
         if window.total + amount > limit:
             return False
@@ -151,13 +153,17 @@ class ConcurrencyLimit:
         self._of: dict[str, int] = {}
         self._total = 0
 
-    @contextmanager
-    def of(self, principal: str, size: int) -> Iterator[None]:
+    def of(self, principal: str, size: int) -> AbstractContextManager[None]:
         """Reserve part of a limited resource for one client, for the duration of a `with` block.
 
-        Raises `Refused(OVERLOADED)` if `size` more units would exceed the per-principal or total
-        limit. A single reservation may exceed a limit if nothing else is reserved under it.
+        Entering the block raises `Refused(OVERLOADED)` if `size` more units would exceed the
+        per-principal or total limit. A single reservation may exceed a limit if nothing else is
+        reserved under it.
         """
+        return _Reservation(self, principal, size)
+
+    def acquire(self, principal: str, size: int) -> None:
+        """Reserve `size` units, or raise `Refused(OVERLOADED)`. Prefer `of`."""
         mine = self._of.get(principal, 0)
         if (mine and mine + size > self._each_max) or (
             self._total and self._total + size > self._all_max
@@ -165,19 +171,47 @@ class ConcurrencyLimit:
             raise Refused(RejectReason.OVERLOADED, self._refusal)
         self._of[principal] = mine + size
         self._total += size
-        try:
-            yield
-        finally:
-            self._total -= size
-            left = self._of[principal] - size
-            if left:
-                self._of[principal] = left
-            else:
-                del self._of[principal]
+
+    def release(self, principal: str, size: int) -> None:
+        """Return the units of an earlier `acquire`."""
+        self._total -= size
+        if left := self._of.get(principal, 0) - size:
+            self._of[principal] = left
+        else:
+            self._of.pop(principal, None)  # already absent after another reservation of size 0
+
+
+class _Reservation(Struct, gc=False):
+    """A share of a `ConcurrencyLimit`. A submission takes four, and a generator-based context
+    manager would cost three times as much.
+    """
+
+    limit: ConcurrencyLimit
+    principal: str
+    size: int
+
+    def __enter__(self) -> None:
+        self.limit.acquire(self.principal, self.size)
+
+    def __exit__(self, *error: object) -> None:
+        self.limit.release(self.principal, self.size)
+
+
+class _PerSecond(RateLimitItemPerSecond):
+    """A per-second limit that caches its storage keys, which cost more to build than to look up."""
+
+    __slots__ = ("_key_for",)
+
+    def __init__(self, amount: int, namespace: str) -> None:
+        super().__init__(amount, namespace=namespace)
+        self._key_for = lru_cache(bounds.QUOTA_PRINCIPALS_MAX)(super().key_for)
+
+    def key_for(self, *identifiers: bytes | str | float) -> str:
+        return self._key_for(*identifiers)
 
 
 def _per_s(amount: int, namespace: str) -> RateLimitItem | None:
-    return RateLimitItemPerSecond(amount, namespace=namespace) if amount else None
+    return _PerSecond(amount, namespace=namespace) if amount else None
 
 
 class Quotas:
@@ -205,13 +239,11 @@ class Quotas:
         self._routes = {
             route: _per_s(per_s, f"routes/{route}") for route, per_s in rules.route_per_s.items()
         }
-        self._requests = RateLimitItemPerSecond(requests_per_s, namespace="requests")
-        self._transactions = RateLimitItemPerSecond(transactions_per_s, namespace="transactions")
-        self._participants = RateLimitItemPerSecond(
-            participant_transactions_per_s, namespace="participants"
-        )
+        self._requests = _PerSecond(requests_per_s, namespace="requests")
+        self._transactions = _PerSecond(transactions_per_s, namespace="transactions")
+        self._participants = _PerSecond(participant_transactions_per_s, namespace="participants")
         looks_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
-        self._looks = RateLimitItemPerSecond(looks_per_s, namespace="looks")
+        self._looks = _PerSecond(looks_per_s, namespace="looks")
         self.waiting = ConcurrencyLimit(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
@@ -248,8 +280,10 @@ class Quotas:
         """
         if not self._limiter.hit(self._requests, principal):
             self._refuse(self._requests, "The quota")
-        whose = principal if participant is None else f"bank {participant}"
         bank, of_route = self._bank, self._routes.get(route)
+        if bank is None and of_route is None:
+            return
+        whose = principal if participant is None else f"bank {participant}"
         if bank and participant is not None and not self._limiter.hit(bank, whose):
             self._refuse(bank, "The bank's quota")
         if of_route and not self._limiter.hit(of_route, whose):
@@ -280,12 +314,8 @@ class Quotas:
         """Return the maximum number of transactions per request. This is the lowest per-second
         limit, because a larger request could never be accepted.
         """
-        quotas = (
-            [self._transactions]
-            if participant is None
-            else [self._transactions, self._participants]
-        )
-        return min(quota.amount for quota in quotas)
+        own = self._transactions.amount
+        return own if participant is None else min(own, self._participants.amount)
 
     def take_transactions(
         self, principal: str, participant: ParticipantId | None, count: int

@@ -34,8 +34,8 @@ from tallystick.node.core.events import (
     Tick,
     Wait,
 )
-from tallystick.node.runtime.event_loop import STATUS_GRACE_SECONDS, SUBMISSIONS_MAX
 from tallystick.node.runtime.signature_workers import SLICE
+from tallystick.node.runtime.submissions import STATUS_GRACE_SECONDS, SUBMISSIONS_MAX
 from tests.shell.stage import Shell, frames, silent, ticking
 from tests.shell.virtual_time import START_MS, play
 

@@ -6,8 +6,10 @@ execution. Signatures are verified in `node.core.mempool.admission`, and state c
 `node.core.mempool.prechecks`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby, repeat
+from operator import attrgetter
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import BodyId, ParticipantId
@@ -63,36 +65,48 @@ class ClientIntake:
         """False if the mempool is too full for a large request to be worth parsing."""
         return self.room >= ROOM_MIN
 
-    def on_submit(self, submit: Submit, now_ms: int, step: Step) -> None:
-        """Request verification of a submission's new transactions. Those that exceed a limit are
-        refused before any signature is verified.
+    def on_submit(self, submits: Sequence[Submit], now_ms: int, step: Step) -> None:
+        """Request verification of the new transactions of submissions, in order. Those that exceed
+        a limit are refused before any signature is verified.
         """
-        batches, ids = self.batches, body_ids(submit.bodies)
-        submissions = batches.submissions
-        submissions.begin(submit.token, submit.wait, ids)
+        for participant, group in groupby(submits, attrgetter("participant")):
+            self._admit(list(group), participant, now_ms, step)
+
+    def _admit(
+        self, submits: list[Submit], participant: ParticipantId | None, now_ms: int, step: Step
+    ) -> None:
+        """Request one verification for submissions from clients of the same bank."""
+        pool, submissions = self.batches.pool, self.batches.submissions
+        raws = [raw for submit in submits for raw in submit.bodies]
+        ids = body_ids(raws)
+        places: list[tuple[int, int]] = []
+        for submit in submits:
+            first, count = len(places), len(submit.bodies)
+            submissions.begin(submit.token, submit.wait, ids[first : first + count])
+            places += zip(repeat(submit.token), range(count), strict=False)
         room = bank_room = self.room
-        if submit.participant is not None:
-            checking = self._checking_of.get(submit.participant, 0)
-            bank_room = max(0, batches.pool.room_of_bank(submit.participant) - checking)
+        if participant is not None:
+            checking = self._checking_of.get(participant, 0)
+            bank_room = max(0, pool.room_of_bank(participant) - checking)
         fresh: list[int] = []
-        here = batches.pool.waiting(ids)
-        for index, (raw, body_id) in enumerate(zip(submit.bodies, ids, strict=True)):
+        here = pool.waiting(ids)
+        for at, (raw, body_id) in enumerate(zip(raws, ids, strict=True)):
             if len(raw) > bounds.TRANSACTION_BYTES_MAX:
-                self._refuse(submit.token, index, body_id, RejectReason.OVERSIZED)
-            elif body_id in here and self._may_wait_for(body_id, submit.participant):
-                submissions.wait_for(body_id, submit.token, index)
-                self._tell_progress(body_id, submit.token, index, now_ms)
+                self._refuse(*places[at], body_id, RejectReason.OVERSIZED)
+            elif body_id in here and self._may_wait_for(body_id, participant):
+                submissions.wait_for(body_id, *places[at])
+                self._tell_progress(body_id, *places[at], now_ms)
             elif len(fresh) >= room:
-                self._refuse(submit.token, index, body_id, RejectReason.OVERLOADED)
+                self._refuse(*places[at], body_id, RejectReason.OVERLOADED)
             elif len(fresh) >= bank_room:
-                self._refuse(submit.token, index, body_id, RejectReason.QUOTA_SPENT, BANK_IS_FULL)
+                self._refuse(*places[at], body_id, RejectReason.QUOTA_SPENT, BANK_IS_FULL)
             else:
-                fresh.append(index)
+                fresh.append(at)
         if fresh:
-            origin = FromClient(submit.token, tuple(fresh), submit.participant)
-            self._count_checks(submit.participant, len(fresh))
-            raws, names = [submit.bodies[at] for at in fresh], [ids[at] for at in fresh]
-            step.check(self.checks.begin(origin), tuple(raws), tuple(names))
+            origin = FromClient(tuple([places[at] for at in fresh]), participant)
+            self._count_checks(participant, len(fresh))
+            bodies, names = [raws[at] for at in fresh], [ids[at] for at in fresh]
+            step.check(self.checks.begin(origin), tuple(bodies), tuple(names))
 
     def on_checked(
         self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -121,7 +135,7 @@ class ClientIntake:
         batches.submissions.gone(token)
 
     def _take_in(self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int) -> None:
-        token, batches = origin.token, self.batches
+        batches = self.batches
         pool, submissions = batches.pool, batches.submissions
         fresh: dict[BodyId, PendingTransaction] = {}
         filed: dict[int, int] = {}
@@ -129,7 +143,7 @@ class ClientIntake:
         batches.ledger.state.accounts.fetch(
             {each.transaction.account for each in verdicts if isinstance(each, CheckedBody)}
         )
-        for index, verdict in zip(origin.indexes, verdicts, strict=True):
+        for (token, index), verdict in zip(origin.places, verdicts, strict=True):
             body_id = verdict.body_id
             found = self._answer_or_wait(verdict, origin.participant, now_ms)
             if (
@@ -149,7 +163,10 @@ class ClientIntake:
                 filed[found.bank] = filed.get(found.bank, 0) + 1
         batches.add(fresh.values())
         raws = {body_id: each.body.raw for body_id, each in fresh.items()}
-        batches.forwarding.add(raws, now_ms, submissions.waits_for_acceptance(token))
+        wanted = submissions.accept_waiters > 0 and any(
+            submissions.waits_for_acceptance(token) for token, _ in origin.places
+        )
+        batches.forwarding.add(raws, now_ms, wanted)
         batches.forwarding.alone += pool.apart.keys() & raws.keys()
 
     def _answer_or_wait(

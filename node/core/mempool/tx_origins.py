@@ -10,11 +10,10 @@ from tallystick.network.wire.ids import BodyId, NodeId, ParticipantId
 
 @dataclass(frozen=True, slots=True)
 class FromClient:
-    """Transactions from one client submission."""
+    """Transactions from client submissions that arrived together for the same bank."""
 
-    token: int
-    indexes: tuple[int, ...]
-    """The transactions' positions in the submission."""
+    places: tuple[tuple[int, int], ...]
+    """For each transaction, the token of its submission and its position in that submission."""
     participant: ParticipantId | None
 
 

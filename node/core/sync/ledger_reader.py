@@ -18,6 +18,7 @@ from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import (
+    BLOCK_PROOF,
     BUNDLE,
     OUTCOME,
     Anchor,
@@ -81,6 +82,8 @@ class _Proven:
     transactions: Tree
     outcomes: Tree
     proof: BlockProof
+    encoded_proof: Raw
+    """`proof` as it appears in every bundle of this block."""
 
 
 class LedgerReader:
@@ -232,19 +235,19 @@ class LedgerReader:
         copied from storage without being decoded.
         """
         proven = self._proof_of(height)
-        outcomes = proven.record.outcomes
-        ordered = len(proven.record.bodies)
+        record, ordered = proven.record, len(proven.record.bodies)
         bodies = iter(proven.transactions.paths([each for each in indexes if each < ordered]))
-        paths = (
-            [next(bodies) if each < ordered else () for each in indexes],
-            proven.outcomes.paths(indexes),
-        )
-        parts = [[Raw(outcomes[index]) for index in indexes], *paths]
-        if not is_outcome_v2(outcomes[indexes[0]] if indexes else b""):
-            return BUNDLE.encode((proven.proof, list(zip(*parts, strict=True))))
-        findings = [findings_on(proven.record, index) for index in indexes]
-        parts.append([Raw(each) if each else None for each in findings])
-        return BUNDLE.encode((proven.proof, list(zip(*parts, strict=True)), 2))
+        has_findings = bool(indexes) and is_outcome_v2(record.outcomes[indexes[0]])
+        items: list[tuple[object, ...]] = []
+        for index, path in zip(indexes, proven.outcomes.paths(indexes), strict=True):
+            item = Raw(record.outcomes[index]), next(bodies) if index < ordered else (), path
+            if has_findings:
+                findings = findings_on(record, index)
+                items.append((*item, Raw(findings) if findings else None))
+            else:
+                items.append(item)
+        proof = proven.encoded_proof
+        return BUNDLE.encode((proof, items, 2) if has_findings else (proof, items))
 
     def evidence(self) -> list[EvidenceFile]:
         """Return all of this node's evidence of equivocation, sorted by epoch, signer and position.
@@ -336,7 +339,8 @@ class LedgerReader:
         if known is not None:
             return known
         found = self._newest.get(height) or self._stored(height)
-        proven = _Proven(*found, self._block_proof(found[0]))
+        proof = self._block_proof(found[0])
+        proven = _Proven(*found, proof, Raw(BLOCK_PROOF.encode(proof)))
         if len(self._proven) >= 4 * BLOCKS_REMEMBERED:
             self._proven.clear()
         self._proven[height] = proven
