@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import Literal, TypeAlias, TypeVar
 
 import msgspec
@@ -95,7 +95,13 @@ class SubmissionTracker:
         review.
         """
         self._refusals: dict[bytes, NotAccepted | Denied] = {}
-        self._voices = ResponseQuorum(checker, endpoints)
+        self._checker = checker
+        self._endpoints = endpoints
+
+    @cached_property
+    def _voices(self) -> ResponseQuorum:
+        """The quorum for refusals. It is built on first use, because most payments meet none."""
+        return ResponseQuorum(self._checker, self._endpoints)
 
     @property
     def doubted(self) -> bool:

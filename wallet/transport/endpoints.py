@@ -183,7 +183,7 @@ class Endpoint:
 
     def pace(self, work: str) -> Pace:
         """Return the node's latency record for a request type."""
-        return self.paces.setdefault(work, Pace())
+        return self.paces.get(work) or self.paces.setdefault(work, Pace())
 
 
 class Endpoints:
