@@ -145,13 +145,19 @@ def _decoded(content: bytes, encoding: str) -> str:
     raise Refused(RejectReason.BAD_FIELD, message)
 
 
+def marked_encoding(start: bytes) -> str:
+    """Return the encoding that a file's first bytes indicate, or an empty string if they do not."""
+    for mark, encoding in _MARKS.items():
+        if start.startswith(mark):
+            return encoding
+    if start[1:2] == b"\0":
+        return "utf-16-le"
+    return "utf-16-be" if start[:1] == b"\0" else ""
+
+
 def _unicode_text(content: bytes) -> str | None:
     """Decode a UTF-8 or UTF-16 file. Return None for any other encoding."""
-    for mark, encoding in _MARKS.items():
-        if content.startswith(mark):
-            return content.decode(encoding, errors="replace")
-    if content[1:2] == b"\0" or content[:1] == b"\0":
-        encoding = "utf-16-le" if content[1:2] == b"\0" else "utf-16-be"
+    if encoding := marked_encoding(content):
         return content.decode(encoding, errors="replace")
     try:
         return content.decode("utf-8")

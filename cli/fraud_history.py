@@ -1,0 +1,104 @@
+"""The options that describe a history file, shared by the fraud commands that read one."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from tallystick.services.fraud.history.reader import HistoryOptions
+
+_PANEL: Final = "History file"
+
+
+class DayOrder(StrEnum):
+    """The order of day, month and year in a date."""
+
+    DMY = "dmy"
+    MDY = "mdy"
+
+
+History = Annotated[
+    Path | None,
+    typer.Option(
+        "--history", help="CSV or Parquet file of the bank's payments.", rich_help_panel=_PANEL
+    ),
+]
+Columns = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--column",
+        metavar="FIELD=HEADER",
+        help="The column that holds a field, such as payer='Debit account'. Repeatable.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Asset = Annotated[
+    str, typer.Option("--asset", help="Currency of rows that name none.", rich_help_panel=_PANEL)
+]
+TimeZone = Annotated[
+    str,
+    typer.Option(
+        "--time-zone",
+        help="Zone of times without an offset, such as Europe/Berlin. UTC if omitted.",
+        rich_help_panel=_PANEL,
+    ),
+]
+DateOrder = Annotated[
+    DayOrder | None,
+    typer.Option(
+        "--date-order",
+        help="How to read 03/04/2027 if no date in the file shows it.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Encoding = Annotated[
+    str,
+    typer.Option(
+        "--encoding",
+        help="Encoding of a file that is not Unicode. Windows-1252 if omitted.",
+        rich_help_panel=_PANEL,
+    ),
+]
+SkipBadRows = Annotated[
+    bool,
+    typer.Option(
+        "--skip-bad-rows",
+        help="List invalid rows on standard error and continue without them.",
+        rich_help_panel=_PANEL,
+    ),
+]
+
+
+def history_options(
+    columns: list[str] | None,
+    asset: str,
+    time_zone: str,
+    date_order: DayOrder | None,
+    encoding: str,
+    skip_bad_rows: bool,
+) -> "HistoryOptions":
+    """Convert the command-line options. Raise `OperationalError` if `--column` is malformed."""
+    from tallystick.services.fraud.history.reader import HistoryOptions
+
+    chosen = {}
+    for each in columns or ():
+        field, equals, header = each.partition("=")
+        if not equals:
+            raise OperationalError(f"--column {each!r} must have the form FIELD=HEADER")
+        chosen[field.strip().lower()] = header.strip()
+
+    def report(message: str) -> None:
+        typer.echo(f"skipped {message}", err=True)
+
+    return HistoryOptions(
+        chosen,
+        asset,
+        time_zone,
+        "" if date_order is None else "dmy" if date_order is DayOrder.DMY else "mdy",
+        encoding,
+        report if skip_bad_rows else None,
+    )

@@ -1,0 +1,61 @@
+"""The inputs of the features that the ledger does not record: legal thresholds and the kind of each
+customer. A bank sets them in fraud.toml.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.money import decimals_of, parse_amount
+from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, ObservedPayment
+from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
+
+
+@dataclass(frozen=True, slots=True)
+class FeatureSettings:
+    """Legal thresholds and kinds of customer. Both may be incomplete."""
+
+    thresholds: Mapping[str, int] = field(default_factory=dict)
+    """The legal reporting threshold of each asset, in minor units."""
+    kinds: Mapping[bytes, CustomerKind] = field(default_factory=dict)
+    exponents: Mapping[str, int] = field(default_factory=dict)
+    """The decimal places of the assets in the genesis."""
+
+    def exponent(self, asset: str) -> int:
+        """Return an asset's number of decimal places."""
+        return self.exponents.get(asset, decimals_of(asset))
+
+    def apply(self, payment: ObservedPayment) -> ObservedPayment:
+        """Return the payment with its threshold and kinds. Values that it already has are kept."""
+        if not self.thresholds and not self.kinds:
+            return payment
+        return replace(
+            payment,
+            threshold_minor=payment.threshold_minor
+            or self.thresholds.get(payment.asset, NO_THRESHOLD),
+            payer_kind=self._kind(payment.payer, payment.payer_kind),
+            payee_kind=self._kind(payment.payee, payment.payee_kind),
+        )
+
+    def _kind(self, account: bytes, given: CustomerKind) -> CustomerKind:
+        return self.kinds.get(account, given) if given is CustomerKind.UNKNOWN else given
+
+
+def parse_thresholds(written: Mapping[str, str], exponents: Mapping[str, int]) -> dict[str, int]:
+    """Convert thresholds such as "10,000.00" to minor units.
+
+    Raises:
+        OperationalError: An amount is invalid or ambiguous.
+    """
+    found = {}
+    for name, text in written.items():
+        asset = name.strip().upper()
+        exponent = exponents.get(asset, decimals_of(asset))
+        try:
+            plain = plain_amount(text.strip(), asset, exponent, decimal_sign([(0, text.strip())]))
+            found[asset] = parse_amount(plain, exponent)
+        except Refused as refused:
+            raise OperationalError(f"thresholds: {name}: {refused.detail}") from None
+    return found

@@ -1,0 +1,144 @@
+"""Interprets the accounts, labels and other coded cells of an exported table.
+
+Every function raises `ValueError` for a spelling that it does not know, because a guess would
+silently train a model on wrong data.
+"""
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from hashlib import sha256
+from typing import Final, TypeVar
+from zlib import crc32
+
+from tallystick.services.fraud.history.columns import word_of
+from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, PaymentResult
+
+T = TypeVar("T")
+
+_LEDGER_ID: Final = re.compile(r"(?:0X)?([0-9A-F]{40})")
+_SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
+_NULLS: Final = frozenset(("", "-", "null", "none", "nan", "n/a", "na", "#n/a", "\\n"))
+
+
+def _spellings(by_value: Mapping[T, str]) -> dict[str, T]:
+    return {word: value for value, words in by_value.items() for word in words.split()}
+
+
+_LABELS: Final = _spellings(
+    {
+        True: "1 true t yes y x fraud fraudulent confirmed confirmedfraud scam sar laundering "
+        "positive truepositive ja j wahr betrug oui vrai fraude si",
+        False: "0 false f no n legit legitimate genuine ok normal clean notfraud nofraud nonfraud "
+        "negative falsepositive cleared nein falsch keinbetrug non faux",
+        None: "unknown suspected suspicious pending open unlabelled unlabeled underreview",
+    }
+)
+_KINDS: Final = _spellings(
+    {
+        CustomerKind.PERSON: "person personal individual private retail consumer natural "
+        "naturalperson privat privatkunde particulier",
+        CustomerKind.BUSINESS: "business company corporate corporation commercial merchant sme "
+        "entity legal legalentity legalperson organization organisation soletrader firma "
+        "firmenkunde geschaftskunde entreprise",
+        CustomerKind.UNKNOWN: "unknown other",
+    }
+)
+_RESULTS: Final = _spellings(
+    {
+        PaymentResult.SETTLED: "settled booked book completed complete executed posted processed "
+        "paid success successful ok accepted approved acsc accc gebucht",
+        PaymentResult.WAITS: "pending held waiting queued pdng vorgemerkt",
+        PaymentResult.REFUSED: "rejected refused declined denied failed blocked cancelled canceled "
+        "returned reversed expired rjct abgelehnt",
+    }
+)
+_IS_CREDIT: Final = _spellings(
+    {
+        True: "c cr crdt credit in incoming inbound h haben",
+        False: "d dr dbit debit out outgoing outbound s soll",
+    }
+)
+
+
+def is_null(text: str) -> bool:
+    """Return whether a cell is empty or holds a database's placeholder for a missing value."""
+    return text.casefold() in _NULLS
+
+
+@lru_cache(maxsize=65_536)
+def account_of(text: str) -> bytes:
+    """Return the 20-byte id of an account: a ledger id itself, or a hash of any other identifier,
+    such as an IBAN. Case and spaces are ignored.
+    """
+    compact = "".join(text.split()).upper()
+    if is_null(compact):
+        raise ValueError("an account is empty")
+    if _SHORTENED.fullmatch(compact):
+        raise ValueError(
+            f"the account {text!r} was shortened by a spreadsheet: export the column as text"
+        )
+    if ledger_id := _LEDGER_ID.fullmatch(compact):
+        return bytes.fromhex(ledger_id[1])
+    return sha256(compact.encode()).digest()[:20]
+
+
+@lru_cache(maxsize=256)
+def label_of(text: str) -> bool | None:
+    """Return whether a label means fraud, or None if the case is undecided. An empty label means
+    that no fraud was reported.
+    """
+    if is_null(text):
+        return False
+    if text in ("-1", "?"):
+        return None
+    advice = "use 1 or 0, or specify --column pattern=HEADER if the column names types of fraud"
+    return _look_up(_LABELS, re.sub(r"[.,]0+$", "", text), "label", advice)
+
+
+@lru_cache(maxsize=256)
+def pattern_of(text: str) -> str:
+    """Return the type of fraud that a cell names, or "" if it says that there is none."""
+    return "" if is_null(text) or _LABELS.get(word_of(text)) is False else " ".join(text.split())
+
+
+@lru_cache(maxsize=256)
+def kind_of(text: str) -> CustomerKind:
+    """Return the kind of customer that a cell names."""
+    if is_null(text):
+        return CustomerKind.UNKNOWN
+    return _look_up(_KINDS, text, "kind of customer", "use person or business, or leave it empty")
+
+
+@lru_cache(maxsize=256)
+def result_of(text: str) -> PaymentResult:
+    """Return the outcome that a status names. A payment without a status has settled."""
+    if is_null(text):
+        return PaymentResult.SETTLED
+    return _look_up(_RESULTS, text, "status", "use settled, pending or rejected")
+
+
+def is_credit(text: str) -> bool:
+    """Return whether a statement's direction cell means an incoming payment."""
+    return _look_up(_IS_CREDIT, text, "direction", "use debit or credit")
+
+
+def bank_of(text: str) -> int:
+    """Return a bank's number, or a stable number derived from its BIC or name."""
+    if is_null(text):
+        return UNSPECIFIED
+    return int(text) if text.isdecimal() and len(text) < 10 else crc32(word_of(text).encode())
+
+
+def tier_of(text: str) -> int:
+    """Return an account's tier, or `UNSPECIFIED` if the cell is empty."""
+    if is_null(text):
+        return UNSPECIFIED
+    return _look_up({str(each): each for each in range(4)}, text, "tier", "use 0, 1, 2 or 3")
+
+
+def _look_up(spellings: Mapping[str, T], text: str, what: str, advice: str) -> T:
+    try:
+        return spellings[word_of(text)]
+    except KeyError:
+        raise ValueError(f"unknown {what} {text[:60]!r}: {advice}") from None

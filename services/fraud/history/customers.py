@@ -1,0 +1,38 @@
+"""Reads the file in which a bank records whether each account belongs to a person or a business."""
+
+from pathlib import Path
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.history.cells import account_of, kind_of
+from tallystick.services.fraud.history.columns import CUSTOMER_HEADERS
+from tallystick.services.fraud.history.tables import open_table
+from tallystick.services.fraud.payment_record import CustomerKind
+
+
+def read_customer_kinds(path: Path) -> dict[bytes, CustomerKind]:
+    """Return the kind of each account in a CSV or Parquet file with the columns `account` and
+    `kind`. Other columns are ignored.
+
+    Raises:
+        OperationalError: The file is unreadable or has an invalid row, which the message names.
+    """
+    kinds: dict[bytes, CustomerKind] = {}
+    try:
+        table = open_table(
+            path, CUSTOMER_HEADERS, {}, lambda found: sorted(CUSTOMER_HEADERS.keys() - found.keys())
+        )
+        for row in table.rows():
+            try:
+                fields = table.fields(row)
+                account, kind = account_of(fields["account"]), kind_of(fields["kind"])
+            except ValueError as error:
+                raise OperationalError(f"{table.unit} {row.number}: {error}") from None
+            if kinds.setdefault(account, kind) is not kind:
+                raise OperationalError(
+                    f"{table.unit} {row.number}: the account is listed earlier with another kind"
+                )
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    except OperationalError as error:
+        raise OperationalError(f"{path}: {error}") from None
+    return kinds

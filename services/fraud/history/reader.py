@@ -1,0 +1,292 @@
+"""Converts a bank's exported history into labelled payments in chronological order.
+
+The file is read twice: first to infer its number and date formats, then to parse it. Rows are
+sorted in temporary files, so memory does not grow with the size of the history. No payment is
+yielded until the whole file has been validated.
+"""
+
+import heapq
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import msgspec
+from msgspec.structs import replace
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.money import parse_amount
+from tallystick.services.fraud.feature_settings import FeatureSettings
+from tallystick.services.fraud.history import cells
+from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, word_of
+from tallystick.services.fraud.history.tables import ExportedTable, MissingColumns, open_table
+from tallystick.services.fraud.history.times import DateOrder, TimeParser, order_shown
+from tallystick.services.fraud.payment_record import NO_LIMIT, LabelledPayment, ObservedPayment
+from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
+
+FRAUD: Final = "fraud"
+"""The pattern of a fraudulent payment whose type the file does not name."""
+RUN_ROWS: Final = 200_000
+"""Number of payments that are sorted in memory at once; about 100 MB."""
+ROWS_MAX: Final = 100_000_000
+"""Maximum number of payments in a file, which bounds the temporary files to 500."""
+ERRORS_SHOWN: Final = 10
+_TOTALS: Final = frozenset(("total", "totals", "grandtotal", "sum", "summe", "gesamt"))
+_NEGATIVE: Final = re.compile(r"([^\d]*)[-−](.*\d.*)|(.*\d)-|\((.*)\)")
+_HEADER_ASSET: Final = re.compile(r"[(\[](?:in )?([A-Z]{3})[)\]]")
+_ASSET: Final = re.compile(r"[A-Z][A-Z0-9]{1,11}")
+_DECODER: Final = msgspec.json.Decoder(LabelledPayment)
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryOptions:
+    """What a history file may not reveal about itself."""
+
+    columns: Mapping[str, str] = field(default_factory=dict)
+    """Headers by field, for columns that are not recognized. An empty header omits the field."""
+    asset: str = ""
+    """The asset of rows that name none."""
+    time_zone: str = ""
+    """The IANA zone of times without an offset. UTC if empty."""
+    date_order: DateOrder = ""
+    encoding: str = ""
+    """The encoding of a file that is not Unicode. Windows-1252 if empty."""
+    on_bad_row: Callable[[str], None] | None = None
+    """If set, invalid rows are reported to this function and skipped instead of being an error."""
+
+
+def read_history(
+    path: Path,
+    options: HistoryOptions | None = None,
+    settings: FeatureSettings | None = None,
+    names: dict[bytes, str] | None = None,
+) -> Iterator[LabelledPayment]:
+    """Yield the payments of a CSV or Parquet file by time, with positions counted from 0.
+
+    Args:
+        settings: Supplies legal thresholds, decimal places, and the kinds that the file omits.
+        names: If given, receives each account's identifier as the file spells it.
+
+    Raises:
+        OperationalError: The file is unreadable, has no payments, or has invalid rows. The message
+            names the first `ERRORS_SHOWN` of them.
+    """
+    options, settings = options or HistoryOptions(), settings or FeatureSettings()
+    try:
+        if unknown := sorted(options.columns.keys() - PAYMENT_HEADERS.keys()):
+            raise OperationalError(
+                f"unknown field {unknown[0]!r} in --column; use one of {', '.join(PAYMENT_HEADERS)}"
+            )
+        table = open_table(path, PAYMENT_HEADERS, options.columns, _missing, options.encoding)
+        parsed = _RowParser(table, options, settings, names).payments()
+        for position, each in enumerate(_without_duplicates(_sorted(parsed))):
+            yield replace(each, payment=settings.apply(replace(each.payment, position=position)))
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
+    except MissingColumns as error:
+        raise OperationalError(f"{path}: {error}. Specify --column FIELD=HEADER") from None
+    except OperationalError as error:
+        raise OperationalError(f"{path}: {error}") from None
+
+
+def _missing(found: Mapping[str, int]) -> list[str]:
+    is_statement = "account" in found and "counterparty" in found
+    required = {
+        "time": "date" in found,
+        "payer": is_statement,
+        "payee": is_statement,
+        "amount": "amount_minor" in found,
+    }
+    return [name for name, has_other in required.items() if name not in found and not has_other]
+
+
+class _RowParser:
+    """Parses the rows of one table, with the formats inferred from all of them."""
+
+    def __init__(
+        self,
+        table: ExportedTable,
+        options: HistoryOptions,
+        settings: FeatureSettings,
+        names: dict[bytes, str] | None,
+    ) -> None:
+        self._table, self._options, self._settings, self._names = table, options, settings, names
+        columns = table.columns
+        self._is_statement = not ("payer" in columns and "payee" in columns)
+        self._amount = "amount" if "amount" in columns else "amount_minor"
+        in_header = _HEADER_ASSET.search(table.header[columns[self._amount]])
+        self._asset = options.asset.upper() or (in_header[1] if in_header else "")
+        if not self._asset and "asset" not in columns:
+            raise OperationalError("the file has no currency column: specify --asset")
+        self._sign = DecimalSign()
+        self._times = TimeParser(options.date_order, _zone(options.time_zone))
+        self._has_positive = self._has_negative = False
+        self._infer_formats()
+        if self._is_statement and "direction" not in columns and not self._has_negative:
+            raise OperationalError(
+                "the file has neither a direction column nor negative amounts, so the payer is "
+                "unknown: specify --column direction=HEADER, or the payer and payee columns"
+            )
+
+    def _infer_formats(self) -> None:
+        for row in self._table.rows():
+            try:
+                fields = self._table.fields(row)
+            except ValueError:
+                continue  # reported by the second pass
+            amount, is_negative = _unsigned(fields[self._amount])
+            self._has_negative |= is_negative
+            self._has_positive |= not is_negative and any(map(str.isdigit, amount))
+            if not self._sign.mark:
+                self._sign = decimal_sign([(row.number, amount)])
+            self._times.order = self._times.order or order_shown(_time_text(fields))
+
+    def payments(self) -> Iterator[LabelledPayment]:
+        """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
+        table, errors, bad, good = self._table, list[str](), 0, 0
+        for row in table.rows():
+            try:
+                payment = self._parse(table.fields(row), row.number)
+            except (ValueError, Refused) as error:
+                filled = [word_of(each) for each in row.cells if each.strip()]
+                if row.cells == table.header or (filled and filled[0] in _TOTALS):
+                    continue
+                why = error.detail if isinstance(error, Refused) else str(error)
+                message, bad = f"{table.unit} {row.number}: {why[:300]}", bad + 1
+                if self._options.on_bad_row is not None:
+                    self._options.on_bad_row(message)
+                elif bad <= ERRORS_SHOWN:
+                    errors.append(message)
+                continue
+            if (good := good + 1) > ROWS_MAX:
+                raise OperationalError(f"the file has more than {ROWS_MAX:,} payments: split it")
+            yield payment
+        if errors:
+            head = f"{bad:,} of {bad + good:,} rows are invalid; fix them or use --skip-bad-rows"
+            raise OperationalError("\n  ".join((head, *errors)))
+        if not good:
+            raise OperationalError("the file contains no valid payments")
+
+    def _parse(self, fields: Mapping[str, str], number: int) -> LabelledPayment:
+        asset = fields.get("asset", "").upper() or self._asset
+        if not _ASSET.fullmatch(asset):
+            raise ValueError(f"{asset!r} is not a currency code such as EUR")
+        amount, is_negative = _unsigned(fields[self._amount])
+        payer, payee = self._parties(fields, is_negative=is_negative)
+        limit = fields.get("limit", "")
+        payment = ObservedPayment(
+            number,
+            self._times.parse(_time_text(fields)),
+            self._account(payer),
+            self._account(payee),
+            asset,
+            self._minor(amount, asset, is_minor=self._amount == "amount_minor"),
+            cells.result_of(fields.get("status", "")),
+            NO_LIMIT if cells.is_null(limit) else self._minor(limit, asset, minimum_minor=0),
+            bank=cells.bank_of(fields.get("payer_bank", "")),
+            payer_kind=cells.kind_of(fields.get("payer_kind", "")),
+            payee_kind=cells.kind_of(fields.get("payee_kind", "")),
+            payee_bank=cells.bank_of(fields.get("payee_bank", "")),
+            tier=cells.tier_of(fields.get("payer_tier", "")),
+            payee_tier=cells.tier_of(fields.get("payee_tier", "")),
+        )
+        pattern = cells.pattern_of(fields.get("pattern", ""))
+        if "label" in fields:
+            is_fraud = cells.label_of(fields["label"])
+        else:
+            is_fraud = bool(pattern) if "pattern" in fields else None
+        pattern = (pattern or FRAUD) if is_fraud else ""
+        return LabelledPayment(payment, pattern, is_fraud is not None, number, fields.get("id", ""))
+
+    def _parties(self, fields: Mapping[str, str], *, is_negative: bool) -> tuple[str, str]:
+        """Return the payer and the payee."""
+        if self._is_statement:
+            direction = fields.get("direction")
+            is_credit = not is_negative if direction is None else cells.is_credit(direction)
+            own, other = fields["account"], fields["counterparty"]
+            return (other, own) if is_credit else (own, other)
+        if is_negative and self._has_positive:
+            raise ValueError(
+                f"the amount {fields[self._amount]!r} is negative, but others are positive: write "
+                "a refund as a payment in the other direction"
+            )
+        return fields["payer"], fields["payee"]
+
+    def _account(self, text: str) -> bytes:
+        account = cells.account_of(text)
+        if self._names is not None:
+            self._names.setdefault(account, text)
+        return account
+
+    def _minor(
+        self, text: str, asset: str, *, is_minor: bool = False, minimum_minor: int = 1
+    ) -> int:
+        exponent = 0 if is_minor else self._settings.exponent(asset)
+        points = self._table.shows_points
+        plain = plain_amount(text, asset, exponent, self._sign, shows_points=points)
+        whole, _, fraction = plain.partition(".")  # databases pad both ends with zeros
+        whole, fraction = whole.lstrip("0") or "0", fraction.rstrip("0")
+        return parse_amount(
+            plain and whole + f".{fraction}" * bool(fraction), exponent, minimum_minor
+        )
+
+
+def _unsigned(text: str) -> tuple[str, bool]:
+    """Return an amount without its sign, and whether it is negative."""
+    found = _NEGATIVE.fullmatch(text)
+    if found is None:
+        return text.removeprefix("+"), False
+    return "".join(filter(None, found.groups())).strip(), True
+
+
+def _time_text(fields: Mapping[str, str]) -> str:
+    """Return a row's time, joined with its date if the time column holds only a time of day."""
+    time, date = fields.get("time", ""), fields.get("date", "")
+    if date and time.isdecimal() and len(time) <= 6:
+        time = ":".join(re.findall("..", time.zfill(6)))
+    return f"{date} {time}".strip() if not time or (date and ":" in time[:3]) else time
+
+
+def _zone(name: str) -> ZoneInfo | None:
+    try:
+        return ZoneInfo(name) if name else None
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise OperationalError(
+            f"unknown time zone {name!r}: use a name such as Europe/Berlin"
+        ) from None
+
+
+def _order(each: LabelledPayment) -> tuple[int, int]:
+    return each.payment.time_ms, each.row
+
+
+def _sorted(payments: Iterator[LabelledPayment]) -> Iterator[LabelledPayment]:
+    """Sort by time with an external merge sort. Payments with equal times keep the file's order."""
+    with ExitStack() as stack:
+        files: list[IO[bytes]] = []
+        while len(run := sorted(islice(payments, RUN_ROWS), key=_order)) == RUN_ROWS:
+            files.append(stack.enter_context(TemporaryFile()))
+            files[-1].writelines(msgspec.json.encode(each) + b"\n" for each in run)
+            files[-1].seek(0)
+            run.clear()
+        yield from heapq.merge(*(map(_DECODER.decode, each) for each in files), run, key=_order)
+
+
+def _without_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPayment]:
+    """Drop rows that repeat an earlier row's id, time, accounts, amount and status, as overlapping
+    exports and the two sides of an internal transfer do.
+    """
+    time_ms, seen = 0, set[tuple[object, ...]]()
+    for each in payments:
+        payment = each.payment
+        if payment.time_ms != time_ms or len(seen) >= RUN_ROWS:
+            time_ms, seen = payment.time_ms, set()
+        key = each.id, payment.payer, payment.payee, payment.amount_minor, payment.went
+        if cells.is_null(each.id) or key not in seen:
+            seen.add(key)
+            yield each

@@ -1,0 +1,217 @@
+"""Streams the rows of a CSV or Parquet file as text, in constant memory.
+
+`wallet.tabular` splits lines into cells. This module finds the header and feeds it the file in
+parts.
+"""
+
+import codecs
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from importlib import import_module
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+from tallystick.common.install_hint import pip_install
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.fraud.history.columns import Headers, find_columns
+from tallystick.wallet.tabular.code_pages import WESTERN
+from tallystick.wallet.tabular.csv_reader import (
+    CELL_LINES_MAX,
+    LINE_LENGTH_MAX,
+    TextTable,
+    marked_encoding,
+    text_tables,
+)
+from tallystick.wallet.tabular.rows import Row, bare
+
+HEADER_LINES_MAX: Final = 50
+"""The header must be among this many first lines."""
+PART_ROWS: Final = 1_000
+"""Number of lines or Parquet rows that are in memory at once."""
+_OTHER_FORMATS: Final = {
+    b"PK\x03\x04": "a workbook or a ZIP archive",
+    b"\xd0\xcf\x11\xe0": "a workbook",
+    b"\x1f\x8b": "compressed with gzip",
+    b"%PDF": "a PDF document",
+}
+
+Missing = Callable[[Mapping[str, int]], Sequence[str]]
+"""Returns the required fields that are absent from the columns found."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExportedTable:
+    """A table whose columns have been recognized."""
+
+    header: Sequence[str]
+    columns: Mapping[str, int]
+    rows: Callable[[], Iterator[Row]]
+    """Reads the rows below the header, from the start at every call."""
+    unit: str
+    """What row numbers count: "line" or "row"."""
+    shows_points: bool
+    """Whether a point is a decimal point unless other amounts contradict it."""
+
+    def fields(self, row: Row) -> dict[str, str]:
+        """Return a row's text by field. Raise `ValueError` if it does not fit the header."""
+        cells = row.cells
+        if row.fault:
+            raise ValueError(row.fault)
+        if len(cells) <= max(self.columns.values()) or any(cells[len(self.header) :]):
+            raise ValueError(
+                f"found {len(cells)} cells, but the header has {len(self.header)}; check the "
+                "separators and quotes"
+            )
+        return {field: bare(cells[at]) for field, at in self.columns.items()}
+
+
+def open_table(
+    path: Path, known: Headers, chosen: Mapping[str, str], missing: Missing, encoding: str = ""
+) -> ExportedTable:
+    """Find the header of a CSV or Parquet file. The content decides the format, not the name.
+
+    Raises:
+        OperationalError: The file has another format or lacks a required column.
+        OSError: The file cannot be read.
+    """
+    if path.exists() and not path.is_file():
+        raise OperationalError("not a regular file; save the export as one CSV or Parquet file")
+    with path.open("rb") as file:
+        start = file.read(4)
+    for mark, name in _OTHER_FORMATS.items():
+        if start.startswith(mark):
+            raise OperationalError(f"the file is {name}; save it as CSV or Parquet")
+    if start == b"PAR1":
+        tables = [_parquet_table(path, known, chosen)]
+    else:
+        tables = list(_csv_tables(path, marked_encoding(start), encoding, known, chosen))
+    if not tables:
+        raise OperationalError("the file is empty")
+
+    def absent(table: ExportedTable) -> list[str]:
+        named = (field for field, name in chosen.items() if name and field not in table.columns)
+        return list(dict.fromkeys((*named, *missing(table.columns))))
+
+    best = min(tables, key=lambda each: (len(absent(each)), -len(each.columns), -len(each.header)))
+    if fields := absent(best):
+        headers = ", ".join(repr(each[:40]) for each in best.header[:40])
+        raise MissingColumns(f"no column found for {', '.join(fields)}; the headers are {headers}")
+    return best
+
+
+class MissingColumns(OperationalError):
+    """Raised when no row of a file has the headers of all required fields."""
+
+
+def _csv_tables(
+    path: Path, marked: str, encoding: str, known: Headers, chosen: Mapping[str, str]
+) -> Iterator[ExportedTable]:
+    """Yield one table for each separator and each row that could be the header."""
+    try:
+        "".encode(codecs.lookup(encoding or WESTERN).name)
+    except LookupError:
+        raise OperationalError(
+            f"unknown encoding {encoding!r}: use a name such as windows-1250"
+        ) from None
+
+    def lines() -> Iterator[str]:
+        return _lines(path, marked, encoding or WESTERN)
+
+    def below(separator: str, number: int) -> Callable[[], Iterator[Row]]:
+        return lambda: _csv_rows(islice(lines(), number, None), separator, number)
+
+    head = "\n".join(islice(lines(), HEADER_LINES_MAX))
+    for table in text_tables(codecs.BOM_UTF8 + head.encode()):
+        for row in table.rows():
+            columns = find_columns(row.cells, known, chosen)
+            rows = below(table.separator, row.number)
+            yield ExportedTable(row.cells, columns, rows, "line", table.shows_points)
+
+
+def _lines(path: Path, marked: str, legacy: str) -> Iterator[str]:
+    """Yield the decoded lines. Without a byte order mark, a line that is not valid UTF-8 is decoded
+    as `legacy`. An overlong line is truncated to a length that the CSV reader rejects.
+    """
+    with path.open(encoding=marked or "latin-1", errors="replace") as file:
+        while line := file.readline(4 * LINE_LENGTH_MAX + 4):
+            rest = line
+            while rest and not rest.endswith("\n"):
+                rest = file.readline(LINE_LENGTH_MAX)
+            if not marked and not line.isascii():
+                raw = line.encode("latin-1")
+                try:
+                    line = raw.decode()
+                except UnicodeDecodeError:
+                    line = raw.decode(legacy, "replace")
+            yield line.rstrip("\n\x1a").lstrip("\ufeff")
+
+
+def _csv_rows(lines: Iterator[str], separator: str, before: int) -> Iterator[Row]:
+    """Yield the rows of `lines`, which follow line number `before`. A row that starts near the end
+    of a part is left for the next part, because it may span several lines.
+    """
+    part: list[str] = []
+    while True:
+        more = list(islice(lines, PART_ROWS))
+        part += more
+        done = len(part)
+        for row in TextTable(part, separator).rows():
+            if more and row.number > len(part) - CELL_LINES_MAX:
+                done = row.number - 1
+                break
+            yield replace(row, number=before + row.number)
+        if not more:
+            return
+        part, before = part[done:], before + done
+
+
+def _parquet_table(path: Path, known: Headers, chosen: Mapping[str, str]) -> ExportedTable:
+    try:
+        arrow, parquet = import_module("pyarrow"), import_module("pyarrow.parquet")
+    except ImportError:
+        raise OperationalError(
+            "reading Parquet requires pyarrow. Export the file as CSV, or install it with: "
+            + pip_install("parquet")
+        ) from None
+    try:
+        names = parquet.read_schema(path).names
+    except (arrow.ArrowException, OSError) as error:
+        raise OperationalError(f"the Parquet file is damaged: {error}") from None
+    columns = find_columns(names, known, chosen)
+    wanted = [names[at] for at in columns.values()]
+
+    def texts(column: Any) -> list[str]:
+        if arrow.types.is_timestamp(column.type):
+            column = column.cast(arrow.timestamp("ms", column.type.tz), safe=False)
+        elif arrow.types.is_float32(column.type):  # widening would add digits
+            column = column.cast(arrow.string())
+        return [_text(each) for each in column.to_pylist()]
+
+    def rows() -> Iterator[Row]:
+        number = 0
+        try:
+            with parquet.ParquetFile(path) as file:
+                for batch in file.iter_batches(PART_ROWS, columns=wanted, use_threads=False):
+                    for values in zip(*(texts(batch[name]) for name in wanted), strict=True):
+                        number += 1
+                        by_name = dict(zip(wanted, values, strict=True))
+                        yield Row(number, [by_name.get(name, "") for name in names])
+        except (arrow.ArrowException, OSError, OverflowError) as error:
+            raise OperationalError(
+                f"the Parquet file is damaged after row {number}: {error}"
+            ) from None
+
+    return ExportedTable(names, columns, rows, "row", shows_points=True)
+
+
+def _text(value: object) -> str:
+    if isinstance(value, float):  # 15 digits remove the error of binary fractions
+        value = Decimal(f"{value:.15g}")
+    if isinstance(value, Decimal):
+        return "" if value.is_nan() else f"{value:f}"
+    if isinstance(value, bytes):
+        text = value.decode("latin-1")
+        return text if value.isascii() and text.isprintable() else value.hex()
+    return "" if value is None else str(value)

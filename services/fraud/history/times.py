@@ -1,0 +1,129 @@
+"""Parses the times in an exported table.
+
+Unlike a single date (`wallet.tabular.date_parser`), a whole column usually reveals whether the day
+or the month comes first.
+"""
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Final, Literal
+
+from tallystick.wallet.tabular.date_parser import moment_ms
+
+DateOrder = Literal["", "dmy", "mdy"]
+
+_NUMERIC: Final = re.compile(r"(\d{1,2})([./-])(\d{1,2})\2(\d{4}|\d{2})(?![\d])(.*)")
+_YEAR_FIRST: Final = re.compile(r"(\d{4})[./-](\d{1,2})[./-](\d{1,2})(.*)")
+_DAY_NAMED: Final = re.compile(r"(\d{1,2})[ .-]*([A-Za-z]{3,9})[ .,-]*(\d{4}|\d{2})(?!\d)(.*)")
+_NAMED_DAY: Final = re.compile(r"([A-Za-z]{3,9})\.? (\d{1,2}),? (\d{4})(.*)")
+_CLOCK: Final = re.compile(
+    r"(\d{1,2})(:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([AP]M)? ?(Z|UTC|GMT)? ?([+-]\d\d(?::?\d\d)?)?"
+)
+_NUMBER: Final = re.compile(r"\d+([.,]\d+)?")
+_MONTHS: Final = (
+    "jan",
+    "feb",
+    "mar",
+    "apr",
+    "may",
+    "jun",
+    "jul",
+    "aug",
+    "sep",
+    "oct",
+    "nov",
+    "dec",
+)
+_SPREADSHEET_EPOCH: Final = datetime(1899, 12, 30)  # noqa: DTZ001  # serial dates are local
+_SERIAL_DAYS: Final = range(29_221, 73_051)
+"""Spreadsheet serial dates from 1980 to 2099."""
+_PLAUSIBLE_MS: Final = range(315_532_800_000, 4_102_444_800_000)
+"""Unix milliseconds from 1980 to 2099."""
+
+
+def order_shown(text: str) -> DateOrder:
+    """Return the order of day and month that a date proves, or "" if it proves neither."""
+    found = _NUMERIC.fullmatch(text)
+    if found is None:
+        return ""
+    if int(found[1]) > 12 >= int(found[3]):
+        return "dmy"
+    return "mdy" if int(found[3]) > 12 >= int(found[1]) else ""
+
+
+@dataclass(slots=True)
+class TimeParser:
+    """Converts the times of one file to Unix milliseconds."""
+
+    order: DateOrder
+    zone: tzinfo | None
+    """The zone of times without an offset. If None, they are UTC, unless other times have one."""
+    _has_offsets: bool | None = None
+    _was_local: bool = False
+
+    def parse(self, text: str) -> int:
+        """Return the time in `text`. Raise `ValueError` or `Refused` if there is none."""
+        if not text:
+            raise ValueError("the time is empty")
+        if _NUMBER.fullmatch(text):
+            time_ms = self._from_number(text)
+        else:
+            self._was_local = False
+            time_ms = moment_ms(self._iso(" ".join(text.split())), self._localize)
+            if self._has_offsets is None:
+                self._has_offsets = not self._was_local
+            if self.zone is None and self._has_offsets == self._was_local:
+                raise ValueError(
+                    f"only some times have a UTC offset ({text!r}): specify --time-zone"
+                )
+        if time_ms not in _PLAUSIBLE_MS:
+            raise ValueError(f"{text!r} is not a time between 1980 and 2099")
+        return time_ms
+
+    def _localize(self, moment: datetime) -> datetime:
+        self._was_local = True
+        return moment.replace(tzinfo=self.zone or UTC)
+
+    def _from_number(self, text: str) -> int:
+        """Read 20270331, 20270331160000, a spreadsheet serial date, or a Unix time."""
+        if text.isdigit() and len(text) in (8, 14):
+            return moment_ms(
+                f"{text[:4]}-{text[4:6]}-{text[6:8]}T{text[8:] or '00'}", self._localize
+            )
+        whole, _, fraction = text.replace(",", ".").partition(".")
+        if int(whole) in _SERIAL_DAYS:
+            seconds = round(float(f"{whole}.{fraction}0") * 86_400)
+            moment = self._localize(_SPREADSHEET_EPOCH + timedelta(seconds=seconds))
+            return int(moment.timestamp()) * 1_000
+        if len(whole) <= 10:
+            return int(whole + fraction[:3].ljust(3, "0"))
+        return int(whole[:13] if len(whole) in (16, 19) else whole)
+
+    def _iso(self, text: str) -> str:
+        """Rewrite a time in ISO 8601 format. Unknown formats are returned unchanged."""
+        if found := _YEAR_FIRST.fullmatch(text):
+            year, month, day, rest = found.groups()
+        elif found := _NUMERIC.fullmatch(text):
+            day, mark, month, year, rest = found.groups()
+            if not self.order and mark != "." and int(day) != int(month):
+                raise ValueError(
+                    f"{text!r} may have the day or the month first: specify --date-order"
+                )
+            if self.order == "mdy":
+                day, month = month, day
+        elif found := _DAY_NAMED.fullmatch(text):
+            day, month, year, rest = found.groups()
+        elif found := _NAMED_DAY.fullmatch(text):
+            month, day, year, rest = found.groups()
+        else:
+            return text
+        if month[:3].lower() in _MONTHS:
+            month = str(_MONTHS.index(month[:3].lower()) + 1)
+        date = f"{year if len(year) == 4 else '20' + year}-{month:0>2}-{day:0>2}"
+        if not (rest := rest.upper().lstrip(" ,T:")):
+            return date
+        if (clock := _CLOCK.fullmatch(rest)) is None:
+            return f"{date}T{rest}"
+        hour = int(clock[1]) % 12 + 12 * (clock[3] == "PM") if clock[3] else int(clock[1])
+        return f"{date}T{hour:02}{clock[2]}{clock[5] or ('Z' if clock[4] else '')}"
