@@ -15,6 +15,7 @@ from benches import (
     cache,
     disk,
     endurance,
+    finality,
     fraud,
     growth,
     ids,
@@ -23,6 +24,7 @@ from benches import (
     join,
     payment_kinds,
     requests,
+    sdk,
     settlement,
     web3,
 )
@@ -52,6 +54,11 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "requests": (
         "time to pay a payment request, compared with a plain payment",
         requests.main,
+    ),
+    "sdk": ("throughput of concurrent pay() calls, compared with submit_many", sdk.main),
+    "finality": (
+        "simulated time to finality, by number of validators and round-trip time",
+        finality.main,
     ),
     "ids": ("extra cost of a payment with an idempotency key", ids.main),
     "iso": (

@@ -219,6 +219,18 @@ def test_two_records_are_at_most_a_day_apart() -> None:
     assert (name, "order" in sentence) == ("period", True)
 
 
+def test_a_payment_of_a_later_kind_asks_for_a_newer_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    later = settled()[1].transaction
+    monkeypatch.setattr(
+        "tallystick.network.proofs.statement_verifier.later_kind",
+        lambda raw: 127 if raw == later else None,
+    )
+    name, sentence = fails_at(statement())
+    assert (name, "requires a newer release" in sentence) == ("payments", True)
+
+
 def test_it_ends_with_its_last_record() -> None:
     name, sentence = fails_at(statement(records=kept().records[:-1]))
     assert (name, "later than the last record" in sentence) == ("payments", True)
