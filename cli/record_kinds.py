@@ -5,6 +5,7 @@ be neither shown nor erased.
 from typing import Final
 
 from tallystick.services.books.authorship import AUTHORSHIP
+from tallystick.services.books.cases.retention import CASE_RECORDS
 from tallystick.services.books.personal_records import KINDS as OF_THE_BOOKS
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
@@ -15,6 +16,7 @@ KINDS: Final[tuple[Kind, ...]] = (
     *OF_THE_BOOKS,
     PAYEE_RECORDS,
     AUTHORSHIP,
+    CASE_RECORDS,
     PASSED_RECORDS,
     GATEWAY_RECORDS,
 )

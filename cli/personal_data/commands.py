@@ -56,6 +56,7 @@ def show(person: Person, config: Config, as_json: Json = False) -> None:
 
     async def work(books: "Books", settings: "BooksConfig") -> None:
         known = await subject_data(books, KINDS, await _find_person(books, person))
+        await _log_access(books, "view", known.subject.ids[0])
         today = datetime.now(UTC).date()
         document = document_of(known, settings.keep_years, today)
         print_result(as_json, document, *lines_of(known, settings.keep_years, today))
@@ -80,6 +81,7 @@ def export(
     async def work(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
         known = await subject_data(books, KINDS, await _find_person(books, person))
+        await _log_access(books, "export", known.subject.ids[0])
         document = document_of(known, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
             lines = await payments_of(books, bytes.fromhex(account["account"]))
@@ -249,7 +251,10 @@ async def _erase(
     check_writable(file, replace=False)
     known = await erasure.subject_data(books, KINDS, person)
     now = datetime.now(UTC)
-    if why_not := known.obstacles(settings.keep_years, now.date()):
+    retention = settings.keep_years, now.date()
+    if why_not := known.obstacles(*retention) or await books.database.read(
+        erasure.confidential_obstacles, books.keys, KINDS, known.subject, *retention
+    ):
         raise CommandError(
             "MAY_NOT_ERASE", *(f"this person may not be erased: {each}" for each in why_not)
         )
@@ -261,6 +266,7 @@ async def _erase(
     if not yes:
         typer.echo("\n".join(lines_of(known, settings.keep_years, now.date())), err=True)
         typer.confirm("Permanently erase this person?", abort=True, err=True)
+    await _log_access(books, "erasure", person)
     incomplete = None
     try:
         keys, gone = await erasure.erase(books, KINDS, known.subject)
@@ -295,6 +301,15 @@ async def _erase(
         "not covered by this erasure:",
         *(f"  {each}" for each in NOT_ERASABLE),
     )
+
+
+async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
+    """Record in the operator's access log that a command is about to use a person's data."""
+    from tallystick.services.books.store.access_log import OPERATOR_AUTHOR, Access, append_access
+    from tallystick.services.books.store.case_tables import OPERATOR
+
+    access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
+    await books.database.keep(append_access, access)
 
 
 def _check_request(request: str, marks: Sequence[str]) -> None:

@@ -1,4 +1,5 @@
-"""Tracks the records that a user has written: payee entries, fraud dispositions and notes.
+"""Tracks the records that a user has written: payee entries, fraud dispositions, notes and
+their entries in the access log.
 
 These records are about customers, so erasing their author removes only the attribution. Authors are
 stored as pseudonyms.
@@ -10,6 +11,7 @@ from typing import Any, Final
 from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, update
 
 from tallystick.services.books.store import notes
+from tallystick.services.books.store.case_tables import ACCESS_LOG
 from tallystick.services.books.store.fraud_tables import VERDICT_HISTORY, VERDICTS
 from tallystick.services.books.store.tables import NOTES
 from tallystick.services.books.tables import GENERATIONS, tables_of
@@ -75,6 +77,10 @@ def _about(connection: Connection, vault: Vault, subject: DataSubject) -> list[R
     for column, when, action in _COLUMNS:
         times = connection.scalars(select(when).where(_by(column, subject)))
         actions += [(when_ms, action) for when_ms in times]
+    # The hash chain forbids changing these entries. Erasing the user's key anonymizes them.
+    own = ACCESS_LOG.c.author.in_([pseudonym(each) for each in subject.ids])
+    logged = connection.execute(select(ACCESS_LOG.c.time_ms, ACCESS_LOG.c.action).where(own))
+    actions += [(when_ms, f"access log: {action}") for when_ms, action in logged]
     return [Record(when_ms, {"action": action}) for when_ms, action in sorted(actions)]
 
 

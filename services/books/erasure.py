@@ -26,6 +26,8 @@ from tallystick.services.personal_data.tables import count_shared, log_erased
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
+_CONFIDENTIAL: Final = "confidential: do not tell the person this reason"
+_OPEN: Final = f"a compliance review is open ({_CONFIDENTIAL})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,8 +88,8 @@ class SubjectData:
 
 
 async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) -> SubjectData:
-    """Read all data about a person from one consistent snapshot."""
-    vault = books.keys
+    """Read all data about a person from one consistent snapshot, except confidential records."""
+    vault, kinds = books.keys, [kind for kind in kinds if not kind.is_confidential]
     subject = DataSubject(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
 
@@ -98,6 +100,34 @@ async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) ->
         return SubjectData(subject, accounts, records, hold, protected)
 
     return await books.ask(read)
+
+
+def confidential_obstacles(
+    connection: Connection,
+    vault: Vault,
+    kinds: Sequence[Kind],
+    subject: DataSubject,
+    keep_years: int,
+    today: date,
+) -> list[str]:
+    """Return the reasons why confidential records prevent an erasure today.
+
+    The reasons are for the operator, and must not be passed on to the person.
+    """
+    records = _confidential_records(connection, vault, kinds, subject)
+    if any(record.is_open for record in records):
+        return [_OPEN]
+    last_ms = max((record.when_ms for record in records), default=None)
+    if last_ms is not None and (until := kept_until(last_ms, keep_years)) > today:
+        return [f"compliance records must be retained until {until} ({_CONFIDENTIAL})"]
+    return []
+
+
+def _confidential_records(
+    connection: Connection, vault: Vault, kinds: Sequence[Kind], subject: DataSubject
+) -> list[Record]:
+    confidential = (kind for kind in kinds if kind.is_confidential)
+    return [record for kind in confidential for record in kind.about(connection, vault, subject)]
 
 
 def count_protected(
@@ -147,7 +177,7 @@ async def erase(
     books: Books, kinds: Sequence[Kind], subject: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
-    (`SubjectData.obstacles`).
+    (`SubjectData.obstacles` and `confidential_obstacles`).
 
     Args:
         books: The store and its vault.
@@ -172,6 +202,8 @@ async def erase(
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
         if protected := count_protected(connection, vault, kinds, subject):
             raise OperationalError(f"nothing was erased: {_protected_message(protected)}")
+        if any(each.is_open for each in _confidential_records(connection, vault, kinds, subject)):
+            raise OperationalError(f"nothing was erased: {_OPEN}")
         return delete_records(connection, kinds, subject)
 
     gone = await books.database.keep(delete_unless_held)
@@ -200,11 +232,11 @@ def delete_records(
     connection: Connection, kinds: Sequence[Kind], subject: DataSubject
 ) -> dict[str, int]:
     """Delete a person's records from the books database and log the erasure there. Return the
-    number deleted for each record type.
+    number deleted for each record type that is not confidential.
     """
     gone = {kind.name: kind.erase(connection, subject) for kind in kinds}
     log_erased(connection, subject.ids)
-    return gone
+    return {kind.name: gone[kind.name] for kind in kinds if not kind.is_confidential}
 
 
 async def destroy_keys(

@@ -2,12 +2,15 @@
 
 import asyncio
 
+from sqlalchemy import Connection
+
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.fraud_views import Verdict
 from tallystick.services.books.queries.fraud_alerts import require_fraud_alert
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.access_log import Access, AccessAction, append_access
 from tallystick.services.books.store.fraud_dispositions import (
     DispositionRecord,
     institution_of,
@@ -45,5 +48,11 @@ async def record_disposition(
     author = viewer.name.partition(":")[2] or viewer.name
     said = DispositionRecord(notice.payment.place.position, house, is_fraud)
     stored = await asyncio.to_thread(conceal, books.keys, author)
-    await books.database.keep(store_disposition, said, stored, now_ms)
+    subject = f"payment {notice.payment.place}: {'fraud' if is_fraud else 'not fraud'}"
+
+    def store(connection: Connection) -> None:
+        store_disposition(connection, said, stored, now_ms)
+        append_access(connection, Access(house, now_ms, stored, AccessAction.DECISION, subject))
+
+    await books.database.keep(store)
     return Verdict(is_fraud, author, now_ms)

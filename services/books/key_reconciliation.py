@@ -32,6 +32,8 @@ from tallystick.services.books.projection.table_generations import (
     initialize_books,
 )
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.alert_tables import ALERTS
+from tallystick.services.books.store.case_tables import CASES
 from tallystick.services.books.store.encryption import decode_people
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
@@ -224,6 +226,8 @@ def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
 
 def _referenced_ids(connection: Connection) -> set[PersonId]:
     ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
+    for person in (CASES.c.person, ALERTS.c.person):
+        ids.update(connection.scalars(select(person).where(person.is_not(None)).distinct()))
     for table in (REFERENCES, NOTES, WEBHOOKS):
         for people in connection.scalars(select(table.c.people).distinct()):
             ids.update(decode_people(people))

@@ -43,6 +43,8 @@ class Record:
     """
     says: Mapping[str, str]
     """The record's fields and their values, for display."""
+    is_open: bool = False
+    """Whether the record belongs to an investigation in progress, which prevents erasure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,3 +84,7 @@ class Kind:
     """Re-encrypt each record of a group under the id of the identifier that the record names."""
     is_stale: Callable[[Connection, Vault], bool] | None = None
     """Check on a sample whether the search tokens were made with a secret that no longer exists."""
+    is_confidential: bool = False
+    """Whether the data subject must not learn that these records exist (tipping off). They are
+    retained and erased like any others, but no report, export or certificate mentions them.
+    """
