@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from tallystick.cli import fraud_history as files
 from tallystick.cli.output import error_text, fail, print_result, show
 from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
     from tallystick.services.books.read_snapshot import Books
     from tallystick.services.books.store.fraud_tables import Health
     from tallystick.services.fraud.config import FraudConfig
+    from tallystick.services.fraud.history.reader import HistoryOptions
     from tallystick.services.fraud.model_approval import ApprovalState, DecisionKind
+    from tallystick.services.fraud.training_examples import Example
     from tallystick.wallet.keys.signers import LocalSigner
 
 T = TypeVar("T")
@@ -51,6 +54,14 @@ Model = Annotated[str, typer.Argument(help="The model's name, or a unique prefix
 Days = Annotated[int, typer.Option(min=8, max=365, help="Days of synthetic payments per town.")]
 People = Annotated[
     int, typer.Option(min=100, max=20_000, help="Number of customers per synthetic town.")
+]
+Ledger = Annotated[
+    bool,
+    typer.Option(
+        "--ledger",
+        help="Also train on real payments from the books database, labelled with officers' "
+        "dispositions.",
+    ),
 ]
 
 DEFAULT_CONFIG = Path("fraud.toml")
@@ -111,14 +122,7 @@ def train(
     keystore: Keystore,
     config: Config = DEFAULT_CONFIG,
     password_file: PasswordFile = None,
-    ledger: Annotated[
-        bool,
-        typer.Option(
-            "--ledger",
-            help="Also train on real payments from the books database, labelled with officers' "
-            "dispositions.",
-        ),
-    ] = False,
+    ledger: Ledger = False,
     days: Days = 30,
     people: People = 600,
     towns: Annotated[int, typer.Option(min=1, max=100, help="Number of synthetic towns.")] = 3,
@@ -126,45 +130,74 @@ def train(
         int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
     ] = 0,
     as_json: Json = False,
+    features: Annotated[int, typer.Option(min=1, max=2, help="Version of the features.")] = 2,
+    history: files.History = None,
+    columns: files.Columns = None,
+    asset: files.Asset = "",
+    time_zone: files.TimeZone = "",
+    date_order: files.DateOrder = None,
+    encoding: files.Encoding = "",
+    skip_bad_rows: files.SkipBadRows = False,
+    before: files.Before = "",
+    no_synthetic: files.NoSynthetic = False,
 ) -> None:
     """Train and evaluate a model, and sign it as its author. The same data always produces the same
     model.
     """
-    from tallystick.services.fraud.ledger_examples import examples_in, interleave_examples
     from tallystick.services.fraud.model_approval import check_signer, decide, read_approval_state
-    from tallystick.services.fraud.model_builder import DatasetSize, make_model, synthetic_examples
+    from tallystick.services.fraud.model_builder import DatasetSize, make_model, training_data
 
     try:
+        files.require_history(history, before=before, no_synthetic=no_synthetic)
+        options = files.history_options(
+            columns, asset, time_zone, date_order, encoding, skip_bad_rows
+        )
         settings, signer = _settings(config), _signer(keystore, password_file)
         # Training is slow, so check first that its result can be signed and recorded.
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
-        found = _query_books(settings, examples_in) if ledger else []
         size = DatasetSize(days, people, towns)
-        examples = synthetic_examples(size, seed)
-        source = f"{towns} synthetic towns of {people} people over {days} days, from seed {seed}"
-        if ledger:
-            judged = sum(each.is_judged for each in found)
-            source = (
-                f"{len(found)} ledger payments, {judged} of them reviewed by officers, and {source}"
-            )
-            examples = interleave_examples(examples, found)
-        model = make_model(settings.models, examples, source, size)
+        real = _real_examples(settings, ledger, history, options, before)
+        examples, source = training_data(None if no_synthetic else size, seed, features, *real)
+        model = make_model(settings.models, examples, source, size, features)
         now = decide(
             settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
         )
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
-    lines = (
+    print_result(
+        as_json,
+        _document(now) | {"model": model},
         f"{model}: trained by {name}",
         f"Training data: {source}.",
         f"Model card: {settings.models / model / 'card.md'}",
-        (
-            f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
-            "--keystore FILE"
-        ),
+        f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
+        "--keystore FILE",
     )
-    print_result(as_json, _document(now) | {"model": model}, *lines)
+
+
+def _real_examples(
+    settings: "FraudConfig",
+    ledger: bool,
+    history: Path | None,
+    options: "HistoryOptions",
+    before: str,
+) -> "tuple[list[Example] | None, list[Example] | None]":
+    """Return the examples from the ledger and from the history file, or None if not requested."""
+    from tallystick.services.fraud.config import feature_settings
+    from tallystick.services.fraud.history.examples import history_examples
+    from tallystick.services.fraud.history.reader import read_history, start_of
+    from tallystick.services.fraud.ledger_examples import examples_in
+
+    of_ledger = of_file = None
+    if history is not None:
+        payments = read_history(history, options, feature_settings(settings))
+        of_file = history_examples(payments, start_of(before, options) if before else None)
+    if ledger:
+        of_ledger = _query_books(
+            settings, lambda books: examples_in(books, feature_settings(settings, books))
+        )
+    return of_ledger, of_file
 
 
 @fraud_app.command("judge", hidden=True)
@@ -176,11 +209,26 @@ def evaluate(
     people: People = 600,
     seed: Annotated[int, typer.Option(min=1, help="Random seed for the evaluation towns.")] = 1,
     as_json: Json = False,
+    history: files.History = None,
+    columns: files.Columns = None,
+    asset: files.Asset = "",
+    time_zone: files.TimeZone = "",
+    date_order: files.DateOrder = None,
+    encoding: files.Encoding = "",
+    skip_bad_rows: files.SkipBadRows = False,
+    since: files.Since = "",
+    alerts: files.Alerts = 0.5,
 ) -> None:
-    """Evaluate a model on simulated payment data that was used neither to train the model nor to
-    compute the metrics in its model card."""
+    """Evaluate a model on a history file or, by default, on simulated payments that were used
+    neither for training nor for the model card."""
     import msgspec
 
+    from tallystick.services.fraud.config import feature_settings
+    from tallystick.services.fraud.history.reader import read_history, start_of
+    from tallystick.services.fraud.history_evaluation import (
+        evaluate_history,
+        format_history_evaluation,
+    )
     from tallystick.services.fraud.model_builder import (
         EVALUATION_SEED,
         DatasetSize,
@@ -190,8 +238,19 @@ def evaluate(
     from tallystick.services.fraud.models.model_store import load_model
 
     try:
+        files.require_history(history, since=since, alerts=alerts != 0.5)
+        options = files.history_options(
+            columns, asset, time_zone, date_order, encoding, skip_bad_rows
+        )
         settings = _settings(config)
         found = load_model(settings.models, _resolve_model_name(settings, model))
+        if history is not None:
+            payments = read_history(history, options, feature_settings(settings))
+            since_ms = start_of(since, options) if since else 0
+            result = evaluate_history(found, payments, since_ms, alerts / 100)
+            text = format_history_evaluation(result)
+            show(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
+            return
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     lines = evaluate_model(found, DatasetSize(days, people), EVALUATION_SEED + seed)
@@ -276,11 +335,12 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     from tallystick.services.books.cursor import place_at
     from tallystick.services.fraud import replay as replaying
+    from tallystick.services.fraud.settings_log import SettingsLog
 
     try:
         settings = _settings(config)
-        loads = replaying.models_in(settings.models)
-        found = _query_books(settings, lambda books: replaying.replay(books, loads))
+        loads, log = replaying.models_in(settings.models), SettingsLog(settings.settings_log)
+        found = _query_books(settings, lambda books: replaying.replay(books, loads, log))
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
     if not found.payments and not found.differ:

@@ -71,6 +71,47 @@ SkipBadRows = Annotated[
         rich_help_panel=_PANEL,
     ),
 ]
+Before = Annotated[
+    str,
+    typer.Option(
+        "--before",
+        metavar="DATE",
+        help="Train only on earlier payments, so that later ones can be used for evaluation.",
+        rich_help_panel=_PANEL,
+    ),
+]
+NoSynthetic = Annotated[
+    bool,
+    typer.Option(
+        "--no-synthetic", help="Train without the synthetic towns.", rich_help_panel=_PANEL
+    ),
+]
+Since = Annotated[
+    str,
+    typer.Option(
+        "--since",
+        metavar="DATE",
+        help="Evaluate payments from this date on. Earlier ones only build up account history.",
+        rich_help_panel=_PANEL,
+    ),
+]
+Alerts = Annotated[
+    float,
+    typer.Option(
+        "--alerts",
+        min=0.001,
+        max=100,
+        help="Percentage of payments that officers can review.",
+        rich_help_panel=_PANEL,
+    ),
+]
+
+
+def require_history(history: Path | None, **given: object) -> None:
+    """Raise `OperationalError` if one of the options in `given` is set without `--history`."""
+    for name, value in given.items():
+        if value and history is None:
+            raise OperationalError(f"--{name.replace('_', '-')} requires --history FILE")
 
 
 def history_options(

@@ -73,7 +73,7 @@ def trained_on(examples: Sequence[Example]) -> Rank:
     from tallystick.services.fraud.models.boosted_trees import TrainedTrees  # slow to import
     from tallystick.services.fraud.models.training import train
 
-    trained = train(examples)
+    trained = train(examples, feature_version=1)
     return TrainedTrees(trained.text, trained.scale, b"").scores
 
 
@@ -135,7 +135,7 @@ def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
 
     try:
         payments, marked = payments_in(options.file)
-        of_towns = trained_on(synthetic_examples(DatasetSize(), 0))
+        of_towns = trained_on(synthetic_examples(DatasetSize(), 0, feature_version=1))
         return {"payments": len(payments), "rows": list(rows_of(payments, marked, of_towns))}
     except OperationalError as error:
         raise SystemExit(f"bench: {error}") from None

@@ -14,6 +14,8 @@ from tallystick.server.config import load_settings
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.reader import open_reader
+from tallystick.services.fraud.feature_settings import FeatureSettings, parse_thresholds
+from tallystick.services.fraud.history.customers import read_customer_kinds
 
 KEY_BYTES: Final = 33
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
@@ -80,6 +82,15 @@ class FraudConfig:
     """Directory that holds each bank's monitoring rules and their decision log."""
     monitoring: tuple[MonitoredBank, ...] = ()
     """The banks that have monitoring rules."""
+    thresholds: dict[str, str] = field(default_factory=dict)
+    """The legal reporting threshold of each asset, such as `USD = "10000.00"`."""
+    customers: Path | None = None
+    """CSV or Parquet file with the columns `account` and `kind` (person or business)."""
+
+    @property
+    def settings_log(self) -> Path:
+        """The directory that records past thresholds and kinds of customer, for replays."""
+        return self.state.with_name(f"{self.state.name}.settings")
 
     @property
     def keys(self) -> dict[str, bytes]:
@@ -115,6 +126,18 @@ def open_ledger(config: FraudConfig) -> Books:
     return open_reader(settings, config.books)
 
 
+def feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:
+    """Return the configured thresholds and kinds of customer. Without `books`, every asset has the
+    decimal places of ISO 4217.
+
+    Raises:
+        OperationalError: A threshold or the customers file is invalid.
+    """
+    exponents = {each.code: each.exponent for each in books.genesis.assets} if books else {}
+    kinds = {} if config.customers is None else read_customer_kinds(config.customers)
+    return FeatureSettings(parse_thresholds(config.thresholds, exponents), kinds, exponents)
+
+
 def _normalize(document: dict[str, Any]) -> dict[str, Any]:
     """Normalize settings that can be written in several ways: a percentage such as "75 %", and hex
     with a 0x prefix or in upper case.
@@ -134,6 +157,11 @@ def _normalize(document: dict[str, Any]) -> dict[str, Any]:
         if isinstance(bank, dict) and isinstance(officers := bank.get("officers"), dict):
             bank["officers"] = {name: digits(key) for name, key in officers.items()}
             bank["trusted_until"] = digits(bank.get("trusted_until", ""))
+    if isinstance(thresholds := found.get("thresholds"), dict):
+        found["thresholds"] = {
+            asset: str(amount) if type(amount) is int else amount
+            for asset, amount in thresholds.items()
+        }
     if percent := _PERCENT.fullmatch(str(found.get("notice_from"))):
         found["notice_from"] = int(percent[1])
     return found

@@ -19,6 +19,7 @@ from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, verdicts
 from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.fraud.account_profile import DAY_MS
+from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import all_payments
 from tallystick.services.fraud.training_examples import Example
@@ -80,13 +81,13 @@ def _limit_per_bank(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
     return found
 
 
-async def examples_in(books: Books) -> list[Example]:
+async def examples_in(books: Books, settings: FeatureSettings | None = None) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
     known, memory = await books.ask(read_alert_labels), PaymentHistory()
     judged: list[Example] = []
     others: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     doubtful: set[tuple[bytes, int]] = set()
-    async for payments in all_payments(books, _BATCH_SIZE):
+    async for payments in all_payments(books, _BATCH_SIZE, settings):
         for each in payments:
             if each.went.is_new:
                 is_fraud = known.is_fraud.get(each.position)

@@ -88,7 +88,8 @@ def format_model_card(
 # Model card
 
 This model compares a payment with the history of its payer and payee. Its score says how rarely a
-legitimate payment looks as anomalous. It uses no names, references or absolute amounts.
+legitimate payment looks as anomalous. It uses no names, references or absolute amounts. It reads
+version {trained.feature_version} of the features.
 
 **Training data.** {trained.examples} payments, {trained.fraud} of them fraudulent: {source}.
 SHA-256 of the data: `{trained.data}`.
@@ -100,9 +101,10 @@ labels are model-labelled, so the figures compare rankings and do not predict re
 customers.
 
 Patterns that are *held back* were not used in training, but their author knew the features.
-Patterns *written blind* were not used either, and their author did not know the features, so they
-are the best guide to novel fraud. The supervisor sees all payments. A bank sees payments to and
-from its own accounts, and ranks those that its customers make.
+Patterns *written blind* were not used either, and their author did not know the features. Version 2
+models are trained on other patterns that resemble several in both groups, so neither group measures
+novel fraud for them. The supervisor sees all payments. A bank sees payments to and from its own
+accounts, and ranks those that its customers make.
 
 {format_results(lines)}
 

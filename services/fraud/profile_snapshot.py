@@ -2,7 +2,8 @@
 whole ledger.
 
 The file is only a cache of data derived from the ledger. It is rebuilt if it is missing or corrupt,
-or belongs to another feature version or network.
+or belongs to another network. A file from an earlier feature version is used until a model or a
+monitoring rule needs the newer features.
 """
 
 from hashlib import sha256
@@ -32,11 +33,12 @@ def save_state(path: Path, network: bytes, watch: PaymentScorer) -> None:
         )
 
 
-def load_state(path: Path, network: bytes, until: int) -> PaymentScorer:
+def load_state(path: Path, network: bytes, until: int, version_min: int = 1) -> PaymentScorer:
     """Load the saved scoring state, or return an empty state if the file is missing or unusable.
 
     `until` is the ledger position up to which the database has recorded scores. A state that is
-    ahead of it is discarded, because resuming from there would skip payments.
+    ahead of it is discarded, because resuming from there would skip payments. So is a state of a
+    feature version below `version_min`.
     """
     try:
         content = path.read_bytes()
@@ -49,6 +51,8 @@ def load_state(path: Path, network: bytes, until: int) -> PaymentScorer:
                 "the fraud service's state file is ahead of the books database: it covers ledger "
                 "positions that the database does not have"
             )
+        if found.memory.version < version_min:
+            raise OperationalError(f"the state file lacks the features of version {version_min}")
     except FileNotFoundError:
         return PaymentScorer()
     except (OSError, OperationalError) as error:

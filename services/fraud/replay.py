@@ -19,6 +19,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import all_payments
 from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, stretches
 from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.settings_log import SettingsLog
 
 ModelLoader = Callable[[bytes], TrainedTrees | None]
 """Maps a model digest to the trained model, or to None for the online model."""
@@ -42,7 +43,9 @@ def models_in(folder: Path) -> ModelLoader:
     return cache(lambda digest: None if digest == DIGEST else load_model(folder, digest.hex()))
 
 
-async def replay(books: Books, loads: ModelLoader) -> FraudReplayResult:
+async def replay(
+    books: Books, loads: ModelLoader, settings: SettingsLog | None = None
+) -> FraudReplayResult:
     """Score all past payments again, and check the results against the hashes that were recorded
     during live scoring.
 
@@ -52,9 +55,10 @@ async def replay(books: Books, loads: ModelLoader) -> FraudReplayResult:
     for each in await books.database.read(stretches):
         if not recorded or each.after >= recorded[-1].until:
             recorded.append(each)
+    settings = settings or SettingsLog()
     again = _Rescorer(recorded, loads)
     async for payments in all_payments(books, _BATCH_SIZE):
-        again.take(payments)
+        again.take(list(map(settings.apply, payments)))
         if not again.open:
             break
     differ = (then for then, now in zip(recorded, again.tallies, strict=True) if then != now.stretch())  # fmt: skip

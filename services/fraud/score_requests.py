@@ -92,6 +92,7 @@ class ScoreRequestHandler:
     ) -> list[bytes]:
         memory = self._watch.memory
         now_ms = max(now_ms, self._time_ms, memory.time_ms)
+        self._watch.settings.advance(memory.position)
         found: list[bytes] = []
         digests: list[TxDigest] = []
         compared: list[tuple[ObservedPayment, Features]] = []
@@ -104,6 +105,7 @@ class ScoreRequestHandler:
                 len(digests), now_ms, each.account, each.creditor, each.asset, each.amount_minor,
                 PaymentResult.WAITS, self._caps.get((each.asset, tier), NO_LIMIT), bank, id_end(digest),
             )  # fmt: skip
+            asked = self._watch.settings.current.apply(asked)
             digests.append(digest)  # until it is ordered, its position is this index
             compared.append((asked, self._ahead.features(asked)))
         for scored in self._watch.scores(compared):

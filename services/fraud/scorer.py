@@ -21,6 +21,7 @@ from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST, OnlineTrees
 from tallystick.services.fraud.models.score_scale import Model
 from tallystick.services.fraud.payment_record import ObservedPayment
+from tallystick.services.fraud.settings_log import SettingsLog
 
 
 class ScoredPayment(Struct, frozen=True, gc=False):
@@ -44,6 +45,8 @@ class PaymentScorer:
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
         self.memory = PaymentHistory()
+        self.settings = SettingsLog()
+        """The thresholds and kinds of customer, which callers apply to each payment first."""
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
         """The online model of each payer bank."""
         self.model = model
@@ -61,7 +64,14 @@ class PaymentScorer:
         return DIGEST if self.model is None else self.model.digest
 
     def use(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
-        """Switch the active and shadow models, starting with the next payment."""
+        """Switch the active and shadow models, starting with the next payment.
+
+        Raises:
+            HistoryOutdated: A model reads features that the loaded history cannot compute.
+        """
+        self.memory.require(
+            max((each.feature_version for each in (model, shadow) if each), default=1)
+        )
         before = self.digest
         self.model, self.shadow, self.shadow_odd = model, shadow, AnomalyRate()
         if self.digest != before:

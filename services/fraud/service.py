@@ -30,6 +30,7 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_ledger
+from tallystick.services.fraud.features import VERSION, HistoryOutdated
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.model_approval import DecisionLogReader
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
@@ -42,6 +43,7 @@ from tallystick.services.fraud.score_recorder import (
     recorded_until,
 )
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.settings_source import SettingsSource
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.core.approvals import Signer
 
@@ -82,28 +84,36 @@ async def serve_fraud(
     """Score payments and serve requests until cancelled, then save the results and state. Raise
     `OperationalError` if the service cannot start.
     """
+    version_min = 1
     while True:
         try:
-            await _resume(config, books, signer, ready)
+            await _resume(config, books, signer, ready, version_min)
+        except* HistoryOutdated:
+            version_min = VERSION
         except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
 
 
 async def _resume(
-    config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
+    config: FraudConfig,
+    books: Books,
+    signer: Signer | None,
+    ready: Callable[[str], None],
+    version_min: int,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
     until = await write_when_reachable(books.database, _begin, books.genesis)
-    watch = load_state(config.state, network, until)
+    watch = load_state(config.state, network, until, version_min)
+    results = ResultBuffer(until, config.notice_from * 100)
+    settings = SettingsSource(config, books, results)
+    watch.settings = settings.log
     monitor = start_monitor(config, books.genesis)
     answers = None
     if signer is not None:
         statements = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
         answers = ScoreRequestHandler(books, watch, statements)
-    stream = ScoringStream(
-        books, watch, ResultBuffer(until, config.notice_from * 100), answers, monitor=monitor
-    )
+    stream = ScoringStream(books, watch, results, answers, monitor=monitor)
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)
     _use_active_rules(stream)
@@ -114,6 +124,7 @@ async def _resume(
         ready(server.address)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(stream.follow())
+            tasks.create_task(settings.follow())
             tasks.create_task(_poll_approvals(config, approvals, stream))
     except asyncio.CancelledError:
         await server.stop()

@@ -119,6 +119,7 @@ class ScoringStream:
         self._written_s = time.monotonic()
 
     def _take(self, payments: Sequence[ObservedPayment]) -> None:
+        payments = list(map(self.watch.settings.apply, payments))
         scored_before = bisect_right(payments, self._record.until, key=lambda each: each.position)
         for each in payments[:scored_before]:
             self.watch.remember(each)

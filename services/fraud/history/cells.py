@@ -16,6 +16,9 @@ from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, 
 
 T = TypeVar("T")
 
+OTHER_BANK: Final = -2
+"""The bank of a statement's counterparty, if no column names it."""
+
 _LEDGER_ID: Final = re.compile(r"(?:0X)?([0-9A-F]{40})")
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
 _NULLS: Final = frozenset(("", "-", "null", "none", "nan", "n/a", "na", "#n/a", "\\n"))
@@ -123,10 +126,10 @@ def is_credit(text: str) -> bool:
     return _look_up(_IS_CREDIT, text, "direction", "use debit or credit")
 
 
-def bank_of(text: str) -> int:
+def bank_of(text: str, default: int = UNSPECIFIED) -> int:
     """Return a bank's number, or a stable number derived from its BIC or name."""
     if is_null(text):
-        return UNSPECIFIED
+        return default
     return int(text) if text.isdecimal() and len(text) < 10 else crc32(word_of(text).encode())
 
 

@@ -26,7 +26,12 @@ from tallystick.services.fraud.history import cells
 from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, word_of
 from tallystick.services.fraud.history.tables import ExportedTable, MissingColumns, open_table
 from tallystick.services.fraud.history.times import DateOrder, TimeParser, order_shown
-from tallystick.services.fraud.payment_record import NO_LIMIT, LabelledPayment, ObservedPayment
+from tallystick.services.fraud.payment_record import (
+    NO_LIMIT,
+    UNSPECIFIED,
+    LabelledPayment,
+    ObservedPayment,
+)
 from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
 
 FRAUD: Final = "fraud"
@@ -92,6 +97,19 @@ def read_history(
         raise OperationalError(f"{path}: {error}. Specify --column FIELD=HEADER") from None
     except OperationalError as error:
         raise OperationalError(f"{path}: {error}") from None
+
+
+def start_of(text: str, options: HistoryOptions) -> int:
+    """Return the Unix milliseconds of a time that an option names. A date means its start.
+
+    Raises:
+        OperationalError: The text is not a time.
+    """
+    times = TimeParser(options.date_order or order_shown(text), _zone(options.time_zone))
+    try:
+        return times.parse(text if ":" in text or text.isdecimal() else f"{text} 00:00")
+    except (ValueError, Refused):
+        raise OperationalError(f"{text!r} is not a date such as 2027-03-31") from None
 
 
 def _missing(found: Mapping[str, int]) -> list[str]:
@@ -188,10 +206,12 @@ class _RowParser:
             self._minor(amount, asset, is_minor=self._amount == "amount_minor"),
             cells.result_of(fields.get("status", "")),
             NO_LIMIT if cells.is_null(limit) else self._minor(limit, asset, minimum_minor=0),
-            bank=cells.bank_of(fields.get("payer_bank", "")),
+            bank=cells.bank_of(fields.get("payer_bank", ""), self._default_bank(fields, payer)),
             payer_kind=cells.kind_of(fields.get("payer_kind", "")),
             payee_kind=cells.kind_of(fields.get("payee_kind", "")),
-            payee_bank=cells.bank_of(fields.get("payee_bank", "")),
+            payee_bank=cells.bank_of(
+                fields.get("payee_bank", ""), self._default_bank(fields, payee)
+            ),
             tier=cells.tier_of(fields.get("payer_tier", "")),
             payee_tier=cells.tier_of(fields.get("payee_tier", "")),
         )
@@ -216,6 +236,10 @@ class _RowParser:
                 "a refund as a payment in the other direction"
             )
         return fields["payer"], fields["payee"]
+
+    def _default_bank(self, fields: Mapping[str, str], account: str) -> int:
+        is_other = self._is_statement and account != fields["account"]
+        return cells.OTHER_BANK if is_other else UNSPECIFIED
 
     def _account(self, text: str) -> bytes:
         account = cells.account_of(text)

@@ -40,7 +40,7 @@ class TrainedTrees:
         self.digest = digest
         self.spread = spread or {}
         """The feature distributions of the training data."""
-        self._scale = scale
+        self.scale = scale
         self._booster = booster_of(text)
         self._inputs = tuple(self._booster.feature_name())
         self.feature_version = next(key for key, names in INPUTS.items() if names == self._inputs)
@@ -51,7 +51,7 @@ class TrainedTrees:
 
     def scores(self, rows: Rows) -> list[int]:
         """Return the score of each row, in basis points."""
-        return [self._scale.score(raw) for raw in self.raw_scores(rows)]
+        return [self.scale.score(raw) for raw in self.raw_scores(rows)]
 
     def raw_scores(self, rows: Rows) -> list[int]:
         """Return the uncalibrated output for each row, which has fewer ties than the score."""

@@ -45,6 +45,25 @@ training patterns and miss all others.
 """
 ROUNDS: Final = 300
 
+_RISING: Final = frozenset(
+    ("amount_of_usual", "amount_of_greatest", "amount_of_threshold", "near_threshold_day",
+     "near_threshold_week", "payee_near_threshold_week", "pair_week_of_threshold",
+     "pair_month_of_threshold", "pair_share_month", "just_below_day", "new_payees_hour",
+     "dormant_days", "payee_dormant_days")
+)  # fmt: skip
+_FALLING: Final = frozenset(("pair_age_hours", "pair_returned_month"))
+SETTINGS_BY_VERSION: Final = {
+    1: SETTINGS,
+    2: SETTINGS
+    | {
+        "learning_rate": 0.08,
+        "monotone_constraints": [(name in _RISING) - (name in _FALLING) for name in INPUTS[2]],
+    },
+}
+"""In version 2, a larger amount or a younger pair can never lower the score. This finds more fraud
+in patterns that were left out of training.
+"""
+
 
 class TrainingResult(Struct, frozen=True):
     """The result of training: the model, its calibration, and a summary of the training data."""
@@ -86,8 +105,8 @@ def train(examples: Sequence[Example], feature_version: int = VERSION) -> Traini
         raise OperationalError(
             "cannot train: the first three quarters of the payments contain no fraud"
         )
-    inputs = INPUTS[feature_version]
-    text = lightgbm.train(SETTINGS, _dataset(learn, inputs), ROUNDS).model_to_string()
+    inputs, settings = INPUTS[feature_version], SETTINGS_BY_VERSION[feature_version]
+    text = lightgbm.train(settings, _dataset(learn, feature_version), ROUNDS).model_to_string()
     ordinary = [each.features for each in check if not each.is_fraud]
     if not ordinary:
         raise OperationalError(
@@ -122,10 +141,11 @@ def _is_held_out(example: Example) -> bool:
     return bool(sha256(example.payer).digest()[0] & 1)
 
 
-def _dataset(examples: Sequence[Example], inputs: Sequence[str]) -> lightgbm.Dataset:
+def _dataset(examples: Sequence[Example], feature_version: int) -> lightgbm.Dataset:
+    inputs = INPUTS[feature_version]
     return lightgbm.Dataset(
         table([each.features for each in examples], inputs),
         np.array([each.is_fraud for each in examples], dtype=np.float64),
         feature_name=list(inputs),
-        params=SETTINGS,
+        params=SETTINGS_BY_VERSION[feature_version],
     )

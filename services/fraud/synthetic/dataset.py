@@ -10,11 +10,17 @@ from random import Random
 from typing import Final
 
 from tallystick.services.books.cursor import first_position_in
-from tallystick.services.fraud.payment_record import LabelledPayment, ObservedPayment, PaymentResult
+from tallystick.services.fraud.payment_record import (
+    CustomerKind,
+    LabelledPayment,
+    ObservedPayment,
+    PaymentResult,
+)
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
 from tallystick.services.fraud.synthetic.normal_activity import ordinary
 from tallystick.services.fraud.synthetic.population import (
     DAY_MS,
+    THRESHOLD_MINOR,
     PaymentAttempt,
     Town,
     generate_town,
@@ -85,6 +91,9 @@ def ordered(
             move.amount_minor,
             PaymentResult.REFUSED if is_refused else PaymentResult.SETTLED,
             limit,
+            threshold_minor=THRESHOLD_MINOR,
+            payer_kind=town.kinds.get(move.payer, CustomerKind.UNKNOWN),
+            payee_kind=town.kinds.get(move.payee, CustomerKind.UNKNOWN),
         )
         found.append(LabelledPayment(payment, pattern))
     return found

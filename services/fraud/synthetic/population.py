@@ -7,12 +7,16 @@ from hashlib import sha256
 from random import Random
 from typing import Final
 
+from tallystick.services.fraud.payment_record import CustomerKind
+
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
 
 PERSON_LIMIT_MINOR: Final = 5_000_00
 FIRM_LIMIT_MINOR: Final = 1_000_000_00
+THRESHOLD_MINOR: Final = 10_000_00
+"""The legal reporting threshold in every town."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +55,8 @@ class Town:
     shops: tuple[bytes, ...]
     employers: tuple[bytes, ...]
     limits: dict[bytes, int] = field(default_factory=dict)
-    """The per-payment limit of each business account."""
+    """The per-payment limit of each account that does not have `PERSON_LIMIT_MINOR`."""
+    kinds: dict[bytes, CustomerKind] = field(default_factory=dict)
 
     def account(self, name: str) -> bytes:
         """Derive an account id for someone outside the simulated population, such as a
@@ -91,4 +96,6 @@ def generate_town(dice: Random, name: str, people: int, days: int) -> Town:
             )
         )
     limits = dict.fromkeys((*shops, *employers), FIRM_LIMIT_MINOR)
-    return Town(name, tuple(lived), shops, employers, limits)
+    kinds = dict.fromkeys(accounts, CustomerKind.PERSON)
+    kinds |= dict.fromkeys(limits, CustomerKind.BUSINESS)
+    return Town(name, tuple(lived), shops, employers, limits, kinds)

@@ -14,7 +14,7 @@ SMALL = DatasetSize(days=10, people=150, towns=2)
 
 @cache
 def examples(seed: int = 0) -> tuple[Example, ...]:
-    return tuple(synthetic_examples(SMALL, seed))
+    return tuple(synthetic_examples(SMALL, seed, feature_version=1))  # basic towns are quicker
 
 
 @cache
@@ -29,10 +29,10 @@ def model() -> TrainedTrees:
 
 @cache
 def full() -> TrainedTrees:
-    """Return the default model of `fraud train`, for quality tests. Training takes several
+    """Return the model of `fraud train --features 1`, for quality tests. Training takes several
     seconds.
     """
-    found = train(synthetic_examples(DatasetSize(), 0))
+    found = train(synthetic_examples(DatasetSize(), 0, 1), 1)
     return TrainedTrees(found.text, found.scale, b"f" * 32, found.spread)
 
 
