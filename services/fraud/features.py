@@ -180,6 +180,8 @@ class PaymentHistory:
         self.position = -1
         """Position of the last recorded payment."""
         self.time_ms = 0
+        self.started_ms = 0
+        """Time of the first recorded payment, or 0 if there is none."""
         self._pasts: OrderedDict[bytes, AccountActivity] = OrderedDict()
         """Histories by account and asset, with the most recently active last."""
         self._expired: OrderedDict[bytes, int] = OrderedDict()
@@ -216,6 +218,7 @@ class PaymentHistory:
             before=self.position,
         )
         self.position, self.time_ms = payment.position, payment.time_ms
+        self.started_ms = self.started_ms or payment.time_ms
         payer = self._touched(payment.payer, payment)
         if payment.went.is_new:
             _record_attempt(payment, payer)
@@ -238,6 +241,7 @@ class PaymentHistory:
         """
         found = PaymentHistory()
         found.position, found.time_ms = self.position, self.time_ms
+        found.started_ms = self.started_ms
         past = self.activity(payment.payer, payment)
         if past is not None:
             found._pasts[_key(payment.payer, payment)] = past.copy()
@@ -269,7 +273,9 @@ class PaymentHistory:
     def dump(self) -> bytes:
         """Serialize the payment history, so that it can be loaded after a restart."""
         pasts, expired = dict(self._pasts), dict(self._expired)
-        return _ENCODER.encode(_Dump(self.version, self.position, self.time_ms, pasts, expired))
+        return _ENCODER.encode(
+            _Dump(self.version, self.position, self.time_ms, pasts, expired, self.started_ms)
+        )
 
     @classmethod
     def restored(cls, dumped: bytes) -> "PaymentHistory":
@@ -290,6 +296,7 @@ class PaymentHistory:
             )
         memory = cls()
         memory.position, memory.time_ms = dump.position, dump.time_ms
+        memory.started_ms = dump.started_ms
         memory._pasts = OrderedDict(dump.pasts)
         memory._expired, memory.version = OrderedDict(dump.expired), dump.version
         return memory
@@ -349,6 +356,7 @@ class _Dump(Struct, array_like=True):
     time_ms: int
     pasts: dict[bytes, AccountActivity]
     expired: dict[bytes, int] = field(default_factory=dict)
+    started_ms: int = 0
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -96,7 +96,7 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
     if errors:
         errors.sort(key=lambda each: each[0])
         raise RuleFileError(source, [f"line {n}: {why}" if n else why for n, why in errors])
-    return RuleSet(document["bank"], tuple(rules))
+    return RuleSet(int(document["bank"]), tuple(rules))
 
 
 def _rule_tables(
@@ -109,7 +109,7 @@ def _rule_tables(
         elif name not in ("bank", "rule"):
             hint = _suggestion(name, ("bank", "rule"))
             errors.append((top.get(name, 0), f"unknown setting or table {name!r}{hint}"))
-    if type(bank := document.get("bank")) is not int or bank < 0:
+    if not re.fullmatch(r"[0-9]{1,10}", str(document.get("bank"))):
         why = "the file must start with your bank's number, such as bank = 2"
         errors.append((top.get("bank", 0), why))
     rows = document.get("rule", [])

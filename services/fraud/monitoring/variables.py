@@ -23,8 +23,10 @@ from tallystick.services.fraud.account_profile import (
     Counterparties,
 )
 from tallystick.services.fraud.features import (
+    HISTORY_EXPIRY_MS,
     PERCENT_MAX,
     UNKNOWN,
+    WEEK_MS,
     Features,
     PaymentHistory,
 )
@@ -159,8 +161,14 @@ def _since(seen: Observation, then_ms: int) -> int:
 
 
 def _dormancy(seen: Observation, _: InBand) -> int:
-    features = seen.features
-    return DAY_MS * (features.dormant_days if seen.is_outgoing else features.payee_dormant_days)
+    features, own, started_ms = seen.features, seen.activity, seen.history.started_ms
+    days = features.dormant_days if seen.is_outgoing else features.payee_dormant_days
+    is_recent = seen.payment.time_ms - own.first_ms < WEEK_MS and days * DAY_MS < HISTORY_EXPIRY_MS
+    if seen.is_outgoing and is_recent and started_ms and not own.last_got_ms:
+        # An account that pays without ever having received is spending an older balance. It has
+        # been inactive at least since the history began.
+        days = max(days, (own.first_ms - started_ms) // DAY_MS)
+    return days * DAY_MS
 
 
 def _pair_total(days: int) -> Reader:
