@@ -69,10 +69,10 @@ DEFAULT_CONFIG = Path("fraud.toml")
 
 @fraud_app.callback()
 def _installed(context: typer.Context) -> None:
-    if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river")):
+    if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")):
         typer.echo(fraud_install_hint(), err=True)
         raise typer.Exit(1)
-    if context.invoked_subcommand not in ("install", "models", "status"):
+    if context.invoked_subcommand not in ("install", "models", "screening", "status"):
         _load_lightgbm()
 
 

@@ -7,6 +7,7 @@ from typing import Final
 from tallystick.services.books.authorship import AUTHORSHIP
 from tallystick.services.books.cases.retention import CASE_RECORDS
 from tallystick.services.books.personal_records import KINDS as OF_THE_BOOKS
+from tallystick.services.books.store.screening_records import SCREENING_RECORDS
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
@@ -17,6 +18,7 @@ KINDS: Final[tuple[Kind, ...]] = (
     PAYEE_RECORDS,
     AUTHORSHIP,
     CASE_RECORDS,
+    SCREENING_RECORDS,
     PASSED_RECORDS,
     GATEWAY_RECORDS,
 )

@@ -24,6 +24,7 @@ from benches import (
     join,
     payment_kinds,
     requests,
+    screening,
     sdk,
     settlement,
     web3,
@@ -70,6 +71,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         iso20022.main,
     ),
     "fraud": ("fraud scoring latency, and the fraud service's effect on the network", fraud.main),
+    "screening": ("time to screen a name against sanctions lists, and accuracy", screening.main),
     "web3": (
         "JSON-RPC throughput of the web3 server while payments settle",
         web3.main,

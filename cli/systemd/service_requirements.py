@@ -235,7 +235,10 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
     if settings.books is None:
         raise OperationalError(f"`books` is not set in {config}, so there is no ledger to read")
     books = settings.books.resolve()
-    folders = resolve_safely(settings.state).parent, *_folder_of(load_books(books).database, books)
+    store = load_books(books)
+    # Sanctions screening needs the key database.
+    databases = *_folder_of(store.database, books), *_folder_of(keys_url(store), books)
+    folders = resolve_safely(settings.state).parent, *databases
     approved = (settings.models, settings.rules) if settings.monitoring else (settings.models,)
     readable = tuple(map(resolve_safely, approved))
     for kept in (config, *readable):

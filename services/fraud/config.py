@@ -82,6 +82,10 @@ class FraudConfig:
     """Directory that holds each bank's monitoring rules and their decision log."""
     monitoring: tuple[MonitoredBank, ...] = ()
     """The banks that have monitoring rules."""
+    screening_threshold: int = 80
+    """Score, from 50 to 100, at or above which a name matches a sanctions list. A lower value
+    misses fewer variants and raises more false positives.
+    """
     thresholds: dict[str, str] = field(default_factory=dict)
     """The legal reporting threshold of each asset, such as `USD = "10000.00"`."""
     customers: Path | None = None
@@ -185,6 +189,10 @@ def _validation_errors(config: FraudConfig) -> list[str]:
         faults.append("account: must be 40 hex digits")
     if not 1 <= config.notice_from <= 100:
         faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
+    if not 50 <= config.screening_threshold <= 100:
+        faults.append(
+            f"screening_threshold: must be from 50 to 100, not {config.screening_threshold}"
+        )
     faults += _monitoring_errors(config.monitoring)
     return faults + address_errors("listen", config.listen)
 

@@ -1,12 +1,13 @@
 """Status of the fraud service, exposed through `/readyz` and Prometheus metrics."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from tallystick.services.books.store.fraud_tables import Health
+from tallystick.services.fraud.screening.metrics import ScreeningStatus
 
 
 @dataclass(slots=True, eq=False)
@@ -27,6 +28,7 @@ class FraudServiceStatus(Collector):
     noticed: int = 0
     answered: int = 0
     health: Health | None = None
+    screening: ScreeningStatus = field(default_factory=ScreeningStatus)
     rule_alerts: int = 0
     rule_errors: int = 0
     """Number of banks whose latest decision on monitoring rules could not be applied."""
@@ -62,3 +64,4 @@ class FraudServiceStatus(Collector):
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):
             yield CounterMetricFamily(f"tallystick_fraud_{name}", says, value)
+        yield from self.screening.collect()

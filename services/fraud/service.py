@@ -43,6 +43,9 @@ from tallystick.services.fraud.score_recorder import (
     recorded_until,
 )
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.screening.composition import open_screener
+from tallystick.services.fraud.screening.rescreening import BackgroundScreening
+from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_source import SettingsSource
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.core.approvals import Signer
@@ -73,13 +76,21 @@ def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str],
     async def main() -> None:
         books = open_ledger(config)
         supervisor = Supervisor([Component("database", no_op, books.database.close)])
-        await supervisor.run_task(lambda _: serve_fraud(config, books, signer, ready))
+        await supervisor.run_task(lambda _: serve(books))
+
+    async def serve(books: Books) -> None:
+        async with open_screener(config, books) as screener:
+            await serve_fraud(config, books, signer, ready, screener)
 
     return run_service("fraud", config.log_level, main)
 
 
 async def serve_fraud(
-    config: FraudConfig, books: Books, signer: Signer | None, ready: Callable[[str], None]
+    config: FraudConfig,
+    books: Books,
+    signer: Signer | None,
+    ready: Callable[[str], None],
+    screener: Screener | None = None,
 ) -> None:
     """Score payments and serve requests until cancelled, then save the results and state. Raise
     `OperationalError` if the service cannot start.
@@ -87,7 +98,7 @@ async def serve_fraud(
     version_min = 1
     while True:
         try:
-            await _resume(config, books, signer, ready, version_min)
+            await _resume(config, books, signer, ready, version_min, screener)
         except* HistoryOutdated:
             version_min = VERSION
         except* RecordedScoresLost:
@@ -100,6 +111,7 @@ async def _resume(
     signer: Signer | None,
     ready: Callable[[str], None],
     version_min: int,
+    screener: Screener | None,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
@@ -117,6 +129,9 @@ async def _resume(
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)
     _use_active_rules(stream)
+    if screener is not None:
+        await screener.reload()
+        stream.progress.screening = screener.status
     server = FraudHttpServer(stream.progress, answers, config.listen)
     try:
         await server.start()
@@ -126,8 +141,12 @@ async def _resume(
             tasks.create_task(stream.follow())
             tasks.create_task(settings.follow())
             tasks.create_task(_poll_approvals(config, approvals, stream))
+            if screener is not None:
+                tasks.create_task(BackgroundScreening(screener).run())
     except asyncio.CancelledError:
         await server.stop()
+        if screener is not None:
+            await screener.record_or_report()
         with suppress(
             OperationalError, RecordedScoresLost
         ):  # the next start will rescore these payments

@@ -28,6 +28,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database
+from tallystick.services.books.store.screening_requests import outgoing_key
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import amount_of
 from tallystick.services.iso.bank_codes import is_same_bank
@@ -58,6 +59,8 @@ from tallystick.services.iso.payment_status import (
 )
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.returns import Returns
+from tallystick.services.iso.screening import MessageScreening, MessageToScreen
+from tallystick.services.iso.stored_messages import people_of
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
@@ -145,6 +148,7 @@ class PaymentProcessor:
         by: Writer,
         zone: tzinfo,
         give_up_ms: int,
+        screening: MessageScreening,
     ) -> None:
         """Set up payment processing for one bank.
 
@@ -164,6 +168,7 @@ class PaymentProcessor:
         self._by = by
         self._zone = zone
         self._give_up_ms = give_up_ms
+        self._screening = screening
 
     async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
         """Submit new payments, resubmit those that were signed earlier, and yield their statuses as
@@ -334,10 +339,11 @@ class PaymentProcessor:
     async def _pay_to(
         self, bank: int, sendings: Sequence[RoutedPayment], asked_ms: int, report: Report
     ) -> None:
-        """Send, sign, store and submit new payments to one bank."""
+        """Screen, send, sign, store and submit new payments to one bank."""
         ready, stopped = await self._reserved(sendings)
+        until_ms = asked_ms + self._ledger.signing.validity_ms
+        await self._screen(ready, until_ms)
         if self._handing is not None and bank != self._own_bank and ready:
-            until_ms = asked_ms + self._ledger.signing.validity_ms
             roots = await self._hand(self._handing, bank, ready, until_ms)
             handed = list(zip(ready, roots, strict=True))
             ready = [replace(each, root=root) for each, root in handed if isinstance(root, bytes)]
@@ -354,6 +360,18 @@ class PaymentProcessor:
             if each.row.number not in gone
         ]
         await _run_all([self._refuse(stopped, asked_ms, report), self._submit(signed, report)])
+
+    async def _screen(self, payments: Sequence[RoutedPayment], until_ms: int) -> None:
+        """Have the names in these payments screened. Their requests are stored before anything is
+        signed, so a resubmitted payment has one too.
+        """
+        payer, messages = self._wallet.account, []
+        for each in payments:
+            people, key = people_of(each.row.people), outgoing_key(payer, each.row.key)
+            messages.append(
+                MessageToScreen(each.message.canonical, people, key, payer, None, until_ms)
+            )
+        await self._screening.wait(await self._screening.request(messages))
 
     async def _reserved(
         self, sendings: Sequence[RoutedPayment]

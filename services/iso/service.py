@@ -63,6 +63,7 @@ from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.returns import Returns
 from tallystick.services.iso.routing import DirectoryRouter
+from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.iso.worker import GatewayWorker, WorkerParts
@@ -158,12 +159,13 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         books, by = Books(database, genesis), _writer(config)
         ledger = _ledger(config, wallet, books, vault)
         bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
+        screening = MessageScreening(database, vault, bank, unix_ms)
         between = None
         if config.hand_over:
             files = GatewayFiles(config.card, config.card_keys, config.folder / "received")
             directory = partial(_payees, vault, bank)
             between = await stack.enter_async_context(
-                open_interbank(files, settings, books, vault, by, directory)
+                open_interbank(files, settings, books, vault, by, directory, screening)
             )
         registry = CollectorRegistry()
         ProcessMetrics(registry)
@@ -173,7 +175,9 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         routing = DirectoryRouter(books, vault, bank, unix_ms, by.agent, config.bank_codes)
         handing = None if between is None else between.passing
         zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
-        paying = PaymentProcessor(ledger, database, routing, handing, bank, by, zone, give_up_ms)
+        paying = PaymentProcessor(
+            ledger, database, routing, handing, bank, by, zone, give_up_ms, screening
+        )
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
         asking = InquiryHandler(

@@ -29,6 +29,7 @@ from tallystick.services.iso.interbank.local_identity import LocalGateway
 from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
 from tallystick.services.iso.interbank.root_keys import LedgerRoots
 from tallystick.services.iso.interbank.sender import InterbankSender
+from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
@@ -83,6 +84,7 @@ async def open_interbank(
     vault: Vault,
     by: Writer,
     directory: Directory,
+    screening: MessageScreening | None = None,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
     exit.
@@ -96,7 +98,9 @@ async def open_interbank(
     async with open_cards(config, books) as cards:
         passing = InterbankSender(own, cards, books.database, vault)
         taking = EnvelopeReceiver(own, cards, books, vault, directory)
-        arriving = InboundDelivery(books, vault, AtomicFolder(files.received), by, _report)
+        arriving = InboundDelivery(
+            books, vault, AtomicFolder(files.received), by, _report, screening=screening
+        )
         handovers = Handovers(passing)
         try:
             yield InterbankComponents(handovers, taking, arriving)

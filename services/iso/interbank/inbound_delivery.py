@@ -21,12 +21,14 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.screening_requests import incoming_key
 from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.app_header import header_from
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.interbank.store import Key, Row, State, row_of
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.message_ids import response_message_id
+from tallystick.services.iso.screening import MessageScreening, MessageToScreen
 from tallystick.services.personal_data.vault import Vault
 
 DELIVERY_BATCH_MAX: Final = 500
@@ -80,6 +82,7 @@ class InboundDelivery:
         by: Writer,
         dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
+        screening: MessageScreening | None = None,
     ) -> None:
         """Set up the delivery of incoming messages to the bank's payment hub.
 
@@ -91,6 +94,7 @@ class InboundDelivery:
         self._by = by
         self._dispute = dispute
         self._clock_ms = clock_ms
+        self._screening = screening
         self.delivered = 0
         """The number of messages delivered since startup."""
         self._is_sure = False
@@ -137,9 +141,11 @@ class InboundDelivery:
         )
         files: dict[Key, bytes] = {}
         others: list[Key] = []
+        to_screen = []
         for each, message in zip(settled, messages, strict=False):
             if isinstance(message, AnnouncedPayment) and _matches_announcement(each, message):
                 files[each.row.key] = self._file(each.row.key, message)
+                to_screen.append(_to_screen(each, message))
             elif each.row.state != State.DISPUTED:
                 others.append(each.row.key)
                 self._dispute(each)
@@ -148,6 +154,8 @@ class InboundDelivery:
                 files[row.key] = self._file(row.key, notice)
         if others:
             await database.keep(store.dispute, [key for key in others if key not in files])
+        if self._screening is not None:
+            await self._screening.request(to_screen)
         if files:
             named = {_name(key): content for key, content in files.items()}
             await asyncio.to_thread(self._folder.stage, named)
@@ -185,6 +193,12 @@ def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPaym
     announced = message.payment, message.payer, message.payee, message.asset, message.amount_minor
     paid = settled.id, settled.payer, settled.payee, settled.asset, settled.amount_minor
     return announced == paid
+
+
+def _to_screen(settled: SettledInboundPayment, message: AnnouncedPayment) -> MessageToScreen:
+    position = settled.place.position
+    key = incoming_key(position)
+    return MessageToScreen(message.document, settled.row.people, key, settled.payee, position)
 
 
 def _name(key: Key) -> str:

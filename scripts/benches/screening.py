@@ -1,0 +1,128 @@
+"""Measure the time to screen one name, and the accuracy on labelled pairs of names. The baseline
+for both is rapidfuzz's WRatio on case-folded names.
+
+The lists are invented unless `--ofac` and `--un` name published files. No cache is used, and the
+two matchers alternate.
+"""
+
+import argparse
+import random
+import time
+from pathlib import Path
+from statistics import median, quantiles
+from typing import Any
+
+from rapidfuzz import fuzz, process
+from rich.table import Table
+
+from benches.measurement import machine
+from benches.runner import show
+from tallystick.services.fraud.screening import evaluation
+from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.fraud.screening.list_import import READERS
+from tallystick.services.fraud.screening.name_index import NameIndex
+from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
+
+BASELINE_THRESHOLD = 87
+"""WRatio gives 85.5 to any two names that share a word, so a usable threshold is above that."""
+
+
+def invented_names(count: int, rng: random.Random) -> list[str]:
+    """Return names of two to four words, of which a few are frequent, as in real lists."""
+    words = [
+        "".join(
+            rng.choice("bdfghklmnprstvz") + rng.choice("aeiou") for _ in range(rng.randint(2, 4))
+        )
+        for _ in range(2 * count)
+    ]
+    weights = [1 / (rank + 20) for rank in range(len(words))]
+    drawn = iter(rng.choices(words, weights, k=4 * count))
+    return [" ".join(next(drawn) for _ in range(rng.randint(2, 4))) for _ in range(count)]
+
+
+def misspelled(name: str, rng: random.Random) -> str:
+    """Reverse a name's words and delete one letter of its longest word."""
+    words = name.replace(",", " ").split()[::-1]
+    longest = words.index(max(words, key=len))
+    at = rng.randrange(len(words[longest]))
+    words[longest] = words[longest][:at] + words[longest][at + 1 :]
+    return " ".join(words)
+
+
+def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
+    rng = random.Random(options.seed)
+    files = {"ofac-sdn": options.ofac, "ofac-consolidated": options.ofac, "un": options.un}
+    lists = {name: READERS[name](path).entries for name, path in files.items() if path}
+    if not lists:
+        names = invented_names(options.names, rng)
+        lists = {"invented": tuple(ListEntry(str(n), "person", it) for n, it in enumerate(names))}
+    entries = [each for some in lists.values() for each in some]
+    folded = [name.casefold() for each in entries for name in (each.name, *each.aliases)]
+    index = NameIndex(lists)
+    listed = [misspelled(each.name, rng) for each in rng.choices(entries, k=options.queries // 2)]
+    matchers = {
+        "Tallystick": lambda name: index.search(name, DEFAULT_THRESHOLD),
+        "rapidfuzz WRatio": lambda name: process.extract(
+            name.casefold(), folded, scorer=fuzz.WRatio, score_cutoff=BASELINE_THRESHOLD, limit=None
+        ),
+    }
+    times: dict[str, list[float]] = {name: [] for name in matchers}
+    found = dict.fromkeys(matchers, 0)
+    for number, query in enumerate([*listed, *invented_names(len(listed), rng)]):
+        for name, matcher in matchers.items():
+            began_s = time.process_time()
+            found[name] += bool(matcher(query)) and number < len(listed)
+            times[name].append((time.process_time() - began_s) * 1_000)
+    results: dict[str, dict[str, float]] = {
+        name: {
+            "median ms": median(own),
+            "p95 ms": quantiles(own, n=20)[-1],
+            "misspelled names hit": found[name] / len(listed),
+        }
+        for name, own in times.items()
+    }
+    if options.pairs:
+        for name, figures in accuracy(options.pairs).items():
+            results[name] |= figures
+    return {"machine": machine(), "names": len(index), "matchers": results}
+
+
+def accuracy(path: Path) -> dict[str, dict[str, float]]:
+    """Return the cross-validated results of both matchers."""
+    pairs = evaluation.read_pairs(path)
+    results = {
+        "Tallystick": evaluation.evaluate(pairs, DEFAULT_THRESHOLD),
+        "rapidfuzz WRatio": evaluation.evaluate(
+            pairs,
+            BASELINE_THRESHOLD,
+            lambda one, other: fuzz.WRatio(one.casefold(), other.casefold()),
+        ),
+    }
+    return {
+        name: {
+            "F1": each.cross_validated.f1,
+            "precision, tuned for recall 0.95": each.high_recall.precision,
+            "recall, tuned for recall 0.95": each.high_recall.recall,
+        }
+        for name, each in results.items()
+    }
+
+
+def main(words: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="./scripts/bench screening", description=__doc__)
+    parser.add_argument("--names", type=int, default=20_000, help="size of the invented list")
+    parser.add_argument("--queries", type=int, default=200, help="half are misspelled list names")
+    parser.add_argument("--ofac", type=Path, help="folder with OFAC's SDN and consolidated files")
+    parser.add_argument("--un", type=Path, help="the UN list's XML file")
+    parser.add_argument("--pairs", type=Path, help="CSV file with name1, name2 and is_match")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--json", type=Path, help="also write the results to this file")
+    return show(measure, table, parser.parse_args(words))
+
+
+def table(found: dict[str, Any]) -> Table:
+    matchers = found["matchers"]
+    shown = Table("", *matchers, title=f"One name against {found['names']:,} (CPU time)")
+    for figure in matchers["Tallystick"]:
+        shown.add_row(figure, *(f"{each[figure]:.3f}" for each in matchers.values()))
+    return shown

@@ -1,0 +1,103 @@
+"""Stores the versions of each bank's sanctions lists, and the progress of screening against them.
+
+The fraud service (`services.fraud.screening`) parses the lists and defines their content.
+"""
+
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import Connection, delete, func, insert, select, update
+
+from tallystick.services.books.store.screening_tables import LISTS, PROGRESS
+
+REPORT_INTERVAL_MS: Final = 5_000
+SILENT_MS: Final = 30_000
+"""The fraud service is considered down if it has not reported for this long."""
+
+
+class ListVersion(NamedTuple):
+    """One version of a bank's list. See `screening_tables.LISTS`."""
+
+    bank: int
+    name: str
+    version: int
+    digest: bytes
+    entries: int
+    names: int
+    published: str
+    imported_ms: int
+    checked_ms: int
+    ended_ms: int | None = None
+
+
+class Progress(NamedTuple):
+    """A row of `screening_tables.PROGRESS`."""
+
+    bank: int
+    reported_ms: int
+    lists: bytes
+    screened: int
+    completed_ms: int | None
+
+
+def list_versions(
+    connection: Connection, bank: int | None = None, *, ended: bool = False
+) -> list[ListVersion]:
+    """Return the lists in force, of one bank or of all. `ended` adds the earlier versions."""
+    statement = select(*(LISTS.c[name] for name in ListVersion._fields))
+    if bank is not None:
+        statement = statement.where(LISTS.c.bank == bank)
+    if not ended:
+        statement = statement.where(LISTS.c.ended_ms.is_(None))
+    return sorted(ListVersion(*row) for row in connection.execute(statement))
+
+
+def digest_of(versions: Iterable[ListVersion]) -> bytes:
+    """Return a digest that identifies a set of lists."""
+    return sha256(msgspec.msgpack.encode(sorted((it.name, it.digest) for it in versions))).digest()
+
+
+def content_of(connection: Connection, version: ListVersion) -> bytes | None:
+    """Return the content of a version, or None if it is no longer in force."""
+    found: bytes | None = connection.scalar(
+        select(LISTS.c.content).filter_by(
+            bank=version.bank, name=version.name, version=version.version
+        )
+    )
+    return found
+
+
+def put_list(connection: Connection, new: ListVersion, content: bytes) -> ListVersion:
+    """Put a list in force and return its stored version. Unchanged content keeps its version."""
+    named = LISTS.c.bank == new.bank, LISTS.c.name == new.name
+    # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
+    is_unchanged = connection.execute(
+        update(LISTS)
+        .where(*named, LISTS.c.ended_ms.is_(None), LISTS.c.digest == new.digest)
+        .values(checked_ms=new.checked_ms, published=new.published, content=content)
+    ).rowcount
+    if not is_unchanged:
+        end_list(connection, new.bank, new.name, new.imported_ms)
+        version = (connection.scalar(select(func.max(LISTS.c.version)).where(*named)) or 0) + 1
+        connection.execute(insert(LISTS), new._asdict() | {"version": version, "content": content})
+    return next(each for each in list_versions(connection, new.bank) if each.name == new.name)
+
+
+def end_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
+    """Take a list out of force. Return whether it was in force."""
+    current = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
+    return bool(connection.execute(current.values(ended_ms=now_ms, content=None)).rowcount)
+
+
+def report_progress(connection: Connection, progress: Progress) -> None:
+    """Replace a bank's progress report."""
+    connection.execute(delete(PROGRESS).filter_by(bank=progress.bank))
+    connection.execute(insert(PROGRESS), progress._asdict())
+
+
+def progress_of(connection: Connection, bank: int) -> Progress | None:
+    """Return a bank's latest progress report, or None if no service has screened for it."""
+    row = connection.execute(select(PROGRESS).filter_by(bank=bank)).first()
+    return None if row is None else Progress(*row)

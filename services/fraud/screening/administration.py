@@ -1,0 +1,83 @@
+"""The operations behind `tallystick fraud screening`."""
+
+from typing import NamedTuple
+
+from sqlalchemy import Connection, inspect
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.screening_hits import ListMatch, ScreenedParty, count_hits
+from tallystick.services.books.store.screening_lists import (
+    SILENT_MS,
+    ListVersion,
+    Progress,
+    digest_of,
+    list_versions,
+    progress_of,
+)
+from tallystick.services.books.store.screening_tables import LISTS
+from tallystick.services.fraud.screening.loaded_lists import load_lists
+from tallystick.services.personal_data.payee_entry import compact
+
+
+class BankStatus(NamedTuple):
+    """The state of one bank's screening."""
+
+    lists: list[ListVersion]
+    progress: Progress | None
+    hits: dict[str, int]
+
+    def problem(self, now_ms: int) -> str:
+        """Return why the directory is not known to be screened against the lists, or ""."""
+        if not self.lists:
+            return "No list is in force. Import one with `tallystick fraud screening import`."
+        if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
+            return "The fraud service is not screening. Start it with `tallystick fraud run`."
+        if self.progress.lists != digest_of(self.lists):
+            return (
+                "The fraud service has not loaded these lists yet. If this persists, see its log."
+            )
+        if self.progress.completed_ms is None:
+            return f"Rescreening is in progress: {self.progress.screened:,} entries so far."
+        return ""
+
+
+def check_tables(connection: Connection) -> None:
+    """Raise `OperationalError` if the database has not been migrated to this release."""
+    if not inspect(connection).has_table(LISTS.name):
+        raise OperationalError(
+            "the books database has no tables for screening; start this release's books service "
+            "first"
+        )
+
+
+def resolve_bank(genesis: Genesis, text: str) -> int:
+    """Return the number of the bank with this number or name. Raise `OperationalError` if there
+    is none.
+    """
+    for each in genesis.participants:
+        if text.strip().casefold() in (str(each.id), each.name.casefold()):
+            return int(each.id)
+    known = ", ".join(f"{each.id} ({each.name})" for each in genesis.participants)
+    raise OperationalError(f"--bank {text!r} is not a bank of this network; its banks are {known}")
+
+
+def bank_status(connection: Connection, bank: int) -> BankStatus:
+    """Read the state of a bank's screening."""
+    lists, progress = list_versions(connection, bank), progress_of(connection, bank)
+    return BankStatus(lists, progress, count_hits(connection, bank))
+
+
+async def search(books: Books, bank: int, text: str, threshold: int) -> tuple[ListMatch, ...]:
+    """Match a name, BIC, LEI or IBAN against a bank's lists, without storing anything.
+
+    Raises:
+        OperationalError: The bank has no list, or the text cannot be a name.
+    """
+    if not any(map(str.isalnum, text)):
+        raise OperationalError("the name must contain a letter or a digit")
+    if not (versions := await books.database.read(list_versions, bank)):
+        raise OperationalError(f"bank {bank} has no sanctions list; import one first")
+    lists = await load_lists(books.database, versions, threshold)
+    return lists.matches(ScreenedParty(text, "", identifiers=(compact(text),)))

@@ -1,0 +1,77 @@
+"""Reads a published list and puts it in force for a bank, in one transaction."""
+
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.store.screening_lists import ListVersion, list_versions, put_list
+from tallystick.services.books.store.screening_tables import LIST_NAME_MAX
+from tallystick.services.fraud.screening import ofac
+from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
+from tallystick.services.fraud.screening.opensanctions import read_opensanctions
+from tallystick.services.fraud.screening.united_nations import read_united_nations
+
+SHRINK_PERCENT_MAX: Final = 5
+"""A list that loses more of its entries or names is refused. A download that stopped at the end of
+a row is well-formed, so only its size reveals it."""
+SHRINK_TOLERATED: Final = 10
+"""A short list may always lose this many entries or names."""
+_NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{LIST_NAME_MAX - 1}}}")
+
+
+def _ofac_reader(files: ofac.OfacFiles) -> Callable[[Path], SanctionsList]:
+    return lambda path: ofac.read_ofac(path.parent if path.is_file() else path, files)
+
+
+READERS: Final[Mapping[str, Callable[[Path], SanctionsList]]] = {
+    "ofac-sdn": _ofac_reader(ofac.SDN),
+    "ofac-consolidated": _ofac_reader(ofac.CONSOLIDATED),
+    "un": read_united_nations,
+    "opensanctions": read_opensanctions,
+}
+"""The reader of each format."""
+
+
+def import_list(
+    connection: Connection,
+    bank: int,
+    name: str,
+    read: SanctionsList,
+    now_ms: int,
+    *,
+    force: bool = False,
+) -> tuple[ListVersion, bool]:
+    """Replace the bank's list of this name. Return the version in force and whether it is new.
+
+    Raises:
+        OperationalError: The name is invalid. Or the list is older or much shorter than the one in
+            force, and `force` is not set.
+    """
+    if not _NAME.fullmatch(name):
+        raise OperationalError(
+            f"a list's name must be 1 to {LIST_NAME_MAX} lowercase letters, digits, - or _, "
+            "such as eu"
+        )
+    content, digest = encode_entries(read.entries)
+    sizes = len(read.entries), read.names
+    new = ListVersion(bank, name, 0, digest, *sizes, read.published, now_ms, now_ms)
+    current = next((each for each in list_versions(connection, bank) if each.name == name), None)
+    if current is not None and not force and (problem := _regression(current, new)):
+        raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
+    return put_list(connection, new, content), current is None or current.digest != digest
+
+
+def _regression(current: ListVersion, new: ListVersion) -> str:
+    if new.published and new.published < current.published:
+        return f"this list is dated {new.published}, but the one in force {current.published}"
+    for what, before, after in (
+        ("entries", current.entries, new.entries),
+        ("names", current.names, new.names),
+    ):
+        if before - after > max(SHRINK_TOLERATED, before * SHRINK_PERCENT_MAX // 100):
+            return f"this list has {after:,} {what}, but the one in force has {before:,}"
+    return ""

@@ -1,0 +1,56 @@
+"""Prometheus metrics of sanctions screening. Their labels are bank ids and list names."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from tallystick.common.clock import unix_ms
+from tallystick.services.books.store.screening_lists import ListVersion
+
+
+@dataclass(slots=True, eq=False)
+class ScreeningStatus:
+    """The state and counters of screening."""
+
+    lists: Sequence[ListVersion] = ()
+    errors: dict[str, str] = field(default_factory=dict)
+    """The current error of each activity that is failing."""
+    rescreening: int = 0
+    """The number of banks whose directory is not yet completely screened against their lists."""
+    payments: Counter[str] = field(default_factory=Counter)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the metrics for a Prometheus scrape."""
+        age = GaugeMetricFamily(
+            "tallystick_fraud_sanctions_list_age_seconds",
+            "Time since a sanctions list was last imported, whether or not it had changed.",
+            labels=["bank", "list"],
+        )
+        entries = GaugeMetricFamily(
+            "tallystick_fraud_sanctions_list_entries",
+            "Entries of a sanctions list in force.",
+            labels=["bank", "list"],
+        )
+        for each in self.lists:
+            age.add_metric([str(each.bank), each.name], max(0, unix_ms() - each.checked_ms) / 1_000)
+            entries.add_metric([str(each.bank), each.name], each.entries)
+        payments = CounterMetricFamily(
+            "tallystick_fraud_screened_payments",
+            "Payments to screen before ordering, by whether screening completed in time.",
+            labels=["result"],
+        )
+        for result in ("completed", "incomplete"):
+            payments.add_metric([result], self.payments[result])
+        yield from (age, entries, payments)
+        yield GaugeMetricFamily(
+            "tallystick_fraud_screening_error",
+            "1 while a sanctions list cannot be loaded or screening fails.",
+            bool(self.errors),
+        )
+        yield GaugeMetricFamily(
+            "tallystick_fraud_rescreening_banks",
+            "Banks whose directory is not yet completely screened against their current lists.",
+            self.rescreening,
+        )

@@ -1,0 +1,160 @@
+"""Screens payments before they are ordered.
+
+Names and decisions are read from the database for every request, so a new payee or a cleared hit
+applies to the next payment. Only the result of matching a name is cached.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import structlog
+from sqlalchemy import Connection
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.screening_hits import BlockedPayment
+from tallystick.services.books.store.screening_lists import ListVersion, digest_of, list_versions
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, parties_of_payments
+from tallystick.services.fraud.screening.hit_alerts import Finding, is_cleared, record_findings
+from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists
+from tallystick.services.fraud.screening.metrics import ScreeningStatus
+from tallystick.services.personal_data.vault import Vault
+
+UNRECORDED_MAX: Final = 10_000
+"""Maximum number of findings that wait for the database. No further hit is attested beyond it."""
+
+log = structlog.get_logger("fraud")
+
+
+class ScreeningResult(NamedTuple):
+    """The result for one payment."""
+
+    is_hit: bool
+    lists: bytes
+    """The digest of the lists that were used."""
+
+
+class Screener:
+    """Holds every bank's lists in force, and screens the banks' payments against them."""
+
+    def __init__(self, books: Books, vault: Vault, threshold: int) -> None:
+        self.books, self.vault = books, vault
+        self.lists: dict[int, LoadedLists] = {}
+        self.status = ScreeningStatus()
+        self._threshold = threshold
+        self._unrecorded: list[tuple[Finding, int]] = []
+        self._recording = asyncio.Lock()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def reload(self) -> None:
+        """Load the lists that have changed. A bank whose lists fail to load keeps its old ones."""
+        self.status.lists = await self.books.database.read(list_versions)
+        by_bank: dict[int, list[ListVersion]] = defaultdict(list)
+        for each in self.status.lists:
+            by_bank[each.bank].append(each)
+        self.lists = {bank: each for bank, each in self.lists.items() if bank in by_bank}
+        errors = []
+        for bank, versions in by_bank.items():
+            digest = digest_of(versions)
+            if bank in self.lists and self.lists[bank].digest == digest:
+                continue
+            shared = next((each for each in self.lists.values() if each.digest == digest), None)
+            try:
+                loaded = shared or await load_lists(self.books.database, versions, self._threshold)
+            except OperationalError as error:
+                errors.append(f"bank {bank}: {error}")
+                continue
+            self.lists[bank] = loaded
+            log.info("sanctions lists loaded", bank=bank, lists=[each.name for each in versions])
+        self.set_error("loading lists", "; ".join(errors))
+
+    async def screen(
+        self, payments: Sequence[PaymentToScreen], now_ms: int, deadline_s: float
+    ) -> dict[bytes, ScreeningResult]:
+        """Return the result for each payment by its digest.
+
+        A payment has no result if its bank has no list, if the database fails, or if the monotonic
+        clock passes `deadline_s` first. It is never reported as clear without being screened.
+        """
+        results: dict[bytes, ScreeningResult] = {}
+        for bank in {each.bank for each in payments} & self.lists.keys():
+            own = [each for each in payments if each.bank == bank]
+            try:
+                found = await self._screen_for_bank(bank, own, now_ms, deadline_s)
+                self.set_error("screening payments", "")
+            except (OperationalError, Refused) as error:
+                found = {}
+                self.set_error("screening payments", str(error))
+            self.status.payments.update(completed=len(found), incomplete=len(own) - len(found))
+            results |= found
+        if any(each.is_hit for each in results.values()):
+            # A late answer counts as none and could let the payment pass, so a slow write finishes
+            # in the background.
+            task = asyncio.create_task(self.record_or_report())
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            await asyncio.wait([task], timeout=max(0, deadline_s - time.monotonic()))
+        return results
+
+    async def record(self) -> None:
+        """Store the findings of attested hits. If that fails, they are kept for the next call."""
+        async with self._recording:
+            if pending := list(self._unrecorded):
+
+                def write(connection: Connection) -> None:
+                    for finding, now_ms in pending:
+                        record_findings(connection, self.vault, [finding], now_ms)
+
+                await self.books.database.keep(write)
+                del self._unrecorded[: len(pending)]
+            self.set_error("recording hits", "")
+
+    def set_error(self, activity: str, error: str) -> None:
+        """Record an activity's current error, or that it has none, and log each new error once."""
+        if not error:
+            self.status.errors.pop(activity, None)
+        elif self.status.errors.get(activity) != error:
+            self.status.errors[activity] = error
+            log.error("sanctions screening failed", activity=activity, why=error)
+
+    async def record_or_report(self) -> None:
+        """Call `record`, and log its error instead of raising it."""
+        try:
+            await self.record()
+        except (OperationalError, Refused) as error:
+            self.set_error("recording hits", str(error))
+
+    async def _screen_for_bank(
+        self, bank: int, payments: Sequence[PaymentToScreen], now_ms: int, deadline_s: float
+    ) -> dict[bytes, ScreeningResult]:
+        if (lists := self.lists.get(bank)) is None:
+            return {}
+        parties = await self.books.ask(parties_of_payments, self.vault, bank, payments)
+        findings: list[Finding] = []
+        screened = []
+        for each, own in zip(payments, parties, strict=True):
+            blocked = BlockedPayment(
+                each.digest, each.payer, each.id, each.asset, each.amount_minor, now_ms
+            )
+            findings += [
+                Finding(bank, party, matches, each.payer, blocked)
+                for party in own
+                if (matches := lists.matches(party))
+            ]
+            screened.append(each.digest)
+            if time.monotonic() > deadline_s:
+                break
+        if findings:
+            findings = await self.books.database.read(self._uncleared, findings)
+        stopped = {each.outgoing.digest for each in findings if each.outgoing}
+        if len(self._unrecorded) < UNRECORDED_MAX:
+            self._unrecorded += [(each, now_ms) for each in findings]
+        else:
+            screened = [each for each in screened if each not in stopped]
+        return {each: ScreeningResult(each in stopped, lists.digest) for each in screened}
+
+    def _uncleared(self, connection: Connection, findings: list[Finding]) -> list[Finding]:
+        return [each for each in findings if not is_cleared(connection, self.vault, each)]
