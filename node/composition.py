@@ -64,6 +64,7 @@ from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.runtime.event_loop import Driver
 from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
+    OffloadingVerifiers,
     Verifiers,
     process_verifiers,
     thread_verifiers,
@@ -423,7 +424,12 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
         case "threads":
             return thread_verifiers(BodyChecker(genesis), config.verifier_count)
         case "processes":
-            return process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
+            try:
+                workers = process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
+            except (OSError, NotImplementedError) as error:  # a sandbox without shared memory
+                _log.warning("signature verifier processes cannot start", error=str(error))
+                return InlineVerifiers(BodyChecker(genesis))
+            return OffloadingVerifiers(BodyChecker(genesis), workers)
 
 
 def _construct_core(make: Callable[[], CoreT]) -> CoreT:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from tallystick.network.handshake import OBSERVER_ID_MIN
+from tallystick.node.verifier_defaults import with_verifiers
 from tallystick.server.config import load_settings
 
 Role = Literal["member", "observer"]
@@ -178,11 +179,13 @@ class NodeConfig:
     """If True, /metrics needs no token on loopback, for a scraper on the same machine."""
 
     verifiers: Verifiers = "inline"
-    """Where signatures are verified. Inline is fastest on two cores, and processes on about four or
-    more.
+    """Where signatures are verified. If the file does not set this, the node uses `processes` on
+    four cores or more, and `inline` on fewer.
     """
     verifier_count: int = 1
-    """Number of verifier threads or processes. Ignored when inline."""
+    """Number of verifier threads or processes. Ignored when inline. If the node chooses processes
+    itself, the default is the number of cores minus two, and at most three.
+    """
     ready_lag_ms: int = 10_000
     """Maximum age of the latest block for the node to report ready. The default equals ten idle
     block intervals.
@@ -307,6 +310,7 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
         path,
         NodeConfig,
         lambda config: config.validate(files),
+        normalize=with_verifiers,
         fixed={"source": path},
         empty_paths=False,  # `data = ""` would put the database among the keys
     )

@@ -24,6 +24,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -383,7 +384,8 @@ class RunningNetwork:
 
     def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
         async def begin() -> Composed:
-            composed = compose(load_config(config))
+            # Worker processes would import the caller's main module again.
+            composed = compose(replace(load_config(config), verifiers="inline"))
             for part in composed.parts:
                 await part.start()
             return composed

@@ -10,6 +10,9 @@ verifications, which the benchmark uses as its baseline.
 
 import asyncio
 import multiprocessing
+import os
+import signal
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
@@ -17,7 +20,9 @@ from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Protocol
 
-from tallystick.network.wire.errors import OperationalError
+import structlog
+
+from tallystick.network.wire.errors import OperationalError, present
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.keys import verify_spend
 from tallystick.node.core.events import BodyVerdict, CheckedBody
@@ -33,8 +38,15 @@ SAMPLED = 8
 SAMPLE_EVERY = 8 * SLICE
 """Transactions between timing samples. Sampling adds 0.4% to the cost of checks."""
 
+HANDOFF_MIN = 8
+"""Fewest transactions that `OffloadingVerifiers` passes to a worker. The round trip to another
+process costs the event loop about as much as several checks, and adds latency.
+"""
+
 WORKERS_MAX = 64
 """Maximum number of verifier threads or processes per node."""
+
+_log = structlog.get_logger("verifiers")
 
 
 class Checker(Protocol):
@@ -146,8 +158,54 @@ class PoolVerifiers:
             _add(self.counters, cost)
         return tuple(verdict for verdicts, _ in results for verdict in verdicts)
 
+    async def start(self) -> None:
+        """Start all workers, and return once they respond. Otherwise they start on demand."""
+        loop = asyncio.get_running_loop()
+        await asyncio.gather(
+            *[loop.run_in_executor(self._executor, int) for _ in range(self.parallel)]
+        )
+
     async def close(self) -> None:
         await asyncio.to_thread(self._executor.shutdown, True, cancel_futures=True)
+
+
+class OffloadingVerifiers:
+    """Checks small jobs on the event loop thread, and passes the others to workers.
+
+    Worker processes need a second to start. Until one has responded, all jobs are checked inline,
+    so that neither payments nor proposals wait for them. The same applies if they cannot start.
+    """
+
+    def __init__(self, checker: Checker, workers: PoolVerifiers) -> None:
+        self._inline = InlineVerifiers(checker)
+        self._workers = workers
+        self._started: asyncio.Task[bool] | None = None
+        self.parallel = workers.parallel
+        self.counters = self._inline.counters = workers.counters
+
+    async def check(
+        self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
+    ) -> tuple[BodyVerdict, ...]:
+        if len(bodies) >= HANDOFF_MIN:
+            self._started = self._started or asyncio.create_task(self._start())
+            if self._started.done() and self._started.result():
+                return await self._workers.check(bodies, ids)
+        return await self._inline.check(bodies, ids)
+
+    async def _start(self) -> bool:
+        """Start the workers and return whether they run. A sandbox may forbid them."""
+        try:
+            await self._workers.start()
+        except (BrokenProcessPool, OSError) as error:
+            _log.warning("signature verifier processes cannot start", error=str(error))
+            return False
+        return True
+
+    async def close(self) -> None:
+        if self._started is not None:
+            self._started.cancel()
+            await asyncio.gather(self._started, return_exceptions=True)
+        await self._workers.close()
 
 
 def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
@@ -184,7 +242,17 @@ _process_checker: list[Checker] = []
 
 
 def _begin_process(make_checker: Callable[[], Checker]) -> None:
+    # A terminal sends these to the whole process group, and the node decides what they mean.
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
     _process_checker.append(make_checker())
+
+
+def _exit_with_parent() -> None:
+    """End this worker when the node has been killed, because nothing else would."""
+    present(multiprocessing.parent_process(), "a verifier process has no parent").join()
+    os._exit(0)
 
 
 def _check_in_process(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:

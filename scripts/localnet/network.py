@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
@@ -116,11 +117,16 @@ class ChildProcess:
         return self.process.wait(timeout_s)
 
     def cpu_s(self) -> float:
-        """Return the user and system CPU seconds so far, including the process's threads and the
-        children it has waited for.
+        """Return the user and system CPU seconds so far, including the process's threads and its
+        children, such as signature verifiers.
         """
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return sum(int(fields[index]) for index in (11, 12, 13, 14)) / TICKS_PER_S
+        ticks = 0
+        for path in Path("/proc").glob("[0-9]*/stat"):
+            with suppress(OSError):  # the process has exited
+                fields = path.read_bytes().rpartition(b")")[2].split()
+                if self.pid in (int(path.parent.name), int(fields[1])):
+                    ticks += sum(int(fields[index]) for index in (11, 12, 13, 14))
+        return ticks / TICKS_PER_S
 
 
 @dataclass(slots=True)
