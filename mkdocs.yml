@@ -74,6 +74,7 @@ nav:
       - guides/review-held-payments.md
       - guides/change-limits.md
       - guides/fraud-scoring.md
+      - guides/monitoring-rules.md
       - guides/data-subject-requests.md
       - JavaScript package: repository/js/package/README.md
   - Operations:

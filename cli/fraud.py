@@ -72,7 +72,7 @@ def _installed(context: typer.Context) -> None:
     if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")):
         typer.echo(fraud_install_hint(), err=True)
         raise typer.Exit(1)
-    if context.invoked_subcommand not in ("install", "models", "screening", "status"):
+    if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
         _load_lightgbm()
 
 

@@ -22,6 +22,7 @@ from benches import (
     iso,
     iso20022,
     join,
+    monitoring,
     payment_kinds,
     requests,
     screening,
@@ -72,6 +73,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     ),
     "fraud": ("fraud scoring latency, and the fraud service's effect on the network", fraud.main),
     "screening": ("time to screen a name against sanctions lists, and accuracy", screening.main),
+    "monitoring": (
+        "what the starter monitoring rules flag in the reference month",
+        monitoring.main,
+    ),
     "web3": (
         "JSON-RPC throughput of the web3 server while payments settle",
         web3.main,

@@ -1,0 +1,185 @@
+"""Replays past payments against a draft and the active rules, and counts what each would flag.
+
+A backtest writes nothing. It counts only the bank's own payments and uses only its own labels.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.cursor import place_at
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.fraud_dispositions import verdicts
+from tallystick.services.fraud.feature_settings import FeatureSettings
+from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, observations
+from tallystick.services.fraud.payment_record import UNSPECIFIED, LabelledPayment
+from tallystick.services.fraud.payment_source import all_payments
+
+EXAMPLES_MAX: Final = 3
+"""Number of recent matches that a report shows."""
+_BATCH_SIZE: Final = 5_000
+_OTHER_BANK: Final = -2
+
+
+@dataclass(slots=True)
+class Tally:
+    """A number of payments, and how many of them are labelled as fraud or as legitimate."""
+
+    payments: int = 0
+    fraud: int = 0
+    legitimate: int = 0
+
+    def add(self, payment: LabelledPayment) -> None:
+        """Count one payment."""
+        self.payments += 1
+        self.fraud += payment.is_fraud
+        self.legitimate += payment.is_labelled and not payment.is_fraud
+
+    @property
+    def precision(self) -> float | None:
+        """The share of fraud among the labelled payments, or None if there are none."""
+        labelled = self.fraud + self.legitimate
+        return self.fraud / labelled if labelled else None
+
+
+@dataclass(slots=True)
+class RuleResult:
+    """What one rule of the draft would have done."""
+
+    in_scope: int = 0
+    flagged: Tally = field(default_factory=Tally)
+    customers: set[bytes] = field(default_factory=set)
+    flagged_by_active: int = 0
+    """Number of payments that the active rule of the same name flags."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A payment that the draft or the active rules flag."""
+
+    payment: LabelledPayment
+    draft: list[Hit]
+    active: list[Hit]
+
+
+class Backtest:
+    """Accumulates the results of a backtest. Payments must be added in chronological order."""
+
+    def __init__(
+        self,
+        draft: RuleSet,
+        active: RuleSet | None = None,
+        since_ms: int = 0,
+        on_finding: Callable[[Finding], None] | None = None,
+    ) -> None:
+        """Payments before `since_ms` only build up the accounts' history."""
+        self.draft, self.active = draft, active
+        self.rules = {each.name: RuleResult() for each in draft.rules}
+        self.total, self.flagged, self.held = Tally(), Tally(), Tally()
+        self.flagged_by_active, self.added, self.removed = Tally(), Tally(), Tally()
+        self.patterns: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0])
+        """The numbers of flagged and of all payments, by fraud pattern."""
+        self.examples: deque[Finding] = deque(maxlen=EXAMPLES_MAX)
+        self.first_ms = self.last_ms = 0
+        self.notes: list[str] = []
+        """Limits of the input that the reader of the report should know."""
+        self._since_ms, self._on_finding = since_ms, on_finding
+        self._history = PaymentHistory()
+
+    def add(self, labelled: LabelledPayment) -> None:
+        """Evaluate one payment outcome, then add it to the history."""
+        payment = labelled.payment
+        views = list(observations(self.draft.bank, self._history, payment))
+        if views and payment.time_ms >= self._since_ms:
+            self.first_ms, self.last_ms = self.first_ms or payment.time_ms, payment.time_ms
+            for rule in self.draft.rules:
+                self.rules[rule.name].in_scope += any(map(rule.scope.covers, views))
+            draft = [hit for seen in views for hit in self.draft.hits(seen)]
+            active = [hit for seen in views if self.active for hit in self.active.hits(seen)]
+            self._count(Finding(labelled, draft, active))
+        self._history.take(payment)
+
+    def _count(self, found: Finding) -> None:
+        labelled = found.payment
+        for tally, applies in (
+            (self.total, True),
+            (self.flagged, found.draft),
+            (self.held, any(each.rule.action == "hold" for each in found.draft)),
+            (self.flagged_by_active, found.active),
+            (self.added, found.draft and not found.active),
+            (self.removed, found.active and not found.draft),
+        ):
+            if applies:
+                tally.add(labelled)
+        for hit in found.draft:
+            self.rules[hit.rule.name].flagged.add(labelled)
+            self.rules[hit.rule.name].customers.add(hit.customer)
+        for hit in found.active:
+            if hit.rule.name in self.rules:
+                self.rules[hit.rule.name].flagged_by_active += 1
+        if labelled.is_fraud:
+            self.patterns[labelled.pattern][0] += bool(found.draft)
+            self.patterns[labelled.pattern][1] += 1
+        if found.draft:
+            self.examples.append(found)
+        if self._on_finding is not None and (found.draft or found.active):
+            self._on_finding(found)
+
+    def recall(self, flagged: Tally) -> float | None:
+        """Return the share of all labelled fraud that is among `flagged`, or None without any."""
+        return flagged.fraud / self.total.fraud if self.total.fraud else None
+
+
+async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSettings) -> None:
+    """Add every payment in the books database, labelled with the bank's own dispositions."""
+    labels = {
+        each.position: each.is_fraud
+        for each in await books.database.read(verdicts)
+        if each.house == backtest.draft.bank
+    }
+    async for payments in all_payments(books, _BATCH_SIZE, settings):
+        for each in payments:
+            label, place = labels.get(each.position), str(place_at(each.position))
+            backtest.add(
+                LabelledPayment(each, "fraud" if label else "", label is not None, id=place)
+            )
+    if labels:
+        backtest.notes.append(
+            "The labels are your officers' dispositions of model alerts. Fraud that nobody "
+            "reviewed is not counted, so the true recall can be lower."
+        )
+
+
+def replay_history(backtest: Backtest, payments: Iterable[LabelledPayment], own_bank: int) -> None:
+    """Add the payments of a history file.
+
+    `own_bank` is the number by which the file identifies the bank. An account without a bank counts
+    as the bank's own.
+
+    Raises:
+        OperationalError: The file names only other banks.
+    """
+    numbers = dict.fromkeys((own_bank, UNSPECIFIED), backtest.draft.bank)
+    has_own = lacks_banks = False
+    for each in payments:
+        banks = each.payment.bank, each.payment.payee_bank
+        has_own |= any(bank in numbers for bank in banks)
+        lacks_banks |= banks == (UNSPECIFIED, UNSPECIFIED)
+        payer_bank, payee_bank = (numbers.get(bank, _OTHER_BANK) for bank in banks)
+        payment = replace(each.payment, bank=payer_bank, payee_bank=payee_bank)
+        backtest.add(replace(each, payment=payment))
+    if not has_own:
+        raise OperationalError(
+            "no payment in the file belongs to your bank; specify --own-bank with your bank's "
+            "name or BIC as the file spells it"
+        )
+    if lacks_banks:
+        backtest.notes.append(
+            "Some rows name neither the payer's nor the payee's bank, so both accounts were "
+            "treated as your customers. Add payer_bank and payee_bank columns for exact counts."
+        )

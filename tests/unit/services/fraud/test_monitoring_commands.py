@@ -1,0 +1,139 @@
+"""Tests `tallystick fraud rules` from the starter file to a rollback."""
+
+import asyncio
+import csv
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick.cli import fraud_app
+from tallystick.services.books.database import open_database
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.fraud.monitoring import workspace
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.books.ledgers import ALDER, BIRCH, Town, filled_books
+from tests.unit.services.fraud.test_monitoring_rules import rule_file
+
+HISTORY = """\
+id,time,payer,payee,payer_bank,payee_bank,amount,currency,label
+p1,2027-03-01 09:00,ann,bob,Alder,Birch,50.00,USD,0
+p2,2027-03-02 09:00,ann,=bob,Alder,Birch,150.00,USD,1
+p3,2027-03-03 09:00,ann,bob,Alder,Birch,250.00,USD,0
+p4,2027-03-04 09:00,ann,bob,Alder,Birch,350.00,USD,1
+p5,2027-03-05 09:00,bob,carl,Birch,Birch,950.00,USD,1
+"""
+BACKTEST = ("--history", "history.csv", "--own-bank", "Alder")
+
+
+@pytest.fixture(autouse=True)
+def office(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    lines = ["[[monitoring]]", "bank = 2", "[monitoring.officers]"]
+    for number, name in enumerate(("anna", "ben"), 1):
+        signer = LocalSigner(bytes([number]) * 32)
+        Path(f"{name}.json").write_text(json.dumps(signer.to_keystore("secret", fast=True)))
+        lines.append(f'{name} = "0x{signer.key.hex().upper()}"')
+    Path("fraud.toml").write_text("\n".join(lines))
+    Path("password").write_text("secret\n")
+    Path("history.csv").write_text(HISTORY)
+
+
+def run(*words, by=""):
+    officer = ("--as", by, "-k", f"{by}.json", "--password-file", "password") if by else ()
+    return CliRunner().invoke(fraud_app, ["rules", *words, *officer], catch_exceptions=False)
+
+
+def document(*words, by=""):
+    result = run(*words, "--json", by=by)
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+def propose(condition):
+    Path("draft.toml").write_text(rule_file(condition))
+    return document("propose", "draft.toml", by="anna")["proposed"]["version"]
+
+
+def test_the_starter_file_is_private_valid_scaled_and_never_replaced():
+    Path("fraud.toml").unlink()
+    init = ("init", "draft.toml", "--bank", "2", "--asset", "jpy", "--legal-threshold", "2,000,000")
+    document(*init)
+    assert Path("draft.toml").stat().st_mode & 0o077 == 0
+    assert '"amount < 2,000,000 JPY"' in Path("draft.toml").read_text()
+    assert len(document("check", "draft.toml")["rules"]) == 5
+    assert "File exists" in run(*init).stderr
+    assert (
+        "No payment was in the scope of fan-in" in run("backtest", "draft.toml", *BACKTEST).stdout
+    )
+
+
+def test_a_proposal_is_compared_with_the_active_rules_then_activated_and_rolled_back():
+    first = propose("amount > 200")
+    assert "a different person must approve it" in run("activate", first[:8], by="anna").stderr
+    assert document("activate", first[:8], by="ben")["active"]["version"] == first
+    second = propose("amount > 100")
+    report = document("backtest", second[:8], *BACKTEST, "--output", "flagged.csv")
+    assert (report["payments"], report["changes"]) == (4, {"test": "changed"})
+    assert report["draft"] == {"flagged": 3, "fraud": 2, "precision": 2 / 3, "recall": 1, "held": 0}
+    assert (report["active"]["recall"], report["added"]["fraud"], report["removed"]["flagged"]) == (0.5, 1, 0)  # fmt: skip
+    rows = csv.DictReader(Path("flagged.csv").read_text("utf-8-sig").splitlines())
+    assert [(row["payment"], row["payee"], row["active_rules"]) for row in rows] == [
+        ("p2", "'=bob", ""), ("p3", "bob", "test"), ("p4", "bob", "test"),
+    ]  # fmt: skip
+    text = run("backtest", "draft.toml", *BACKTEST, "--since", "2027-03-02").stdout
+    assert "3 payments from 2027-03-02" in text
+    assert "1 (1 fraud) newly flagged, 0 (0 fraud) no longer flagged" in text
+    document("activate", second[:8], by="ben")
+    assert document("rollback", by="anna")["active"]["version"] == first
+    assert f"{first[:12]}: active; written by anna" in run("status").stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        (("check", "history.csv"), "history.csv: line 1:"),
+        (("backtest", "missing.toml"), "missing.toml: No such file"),
+        (("backtest", "draft.toml"), "specify --history FILE"),
+        (("backtest", "draft.toml", "--history", "history.csv"), "specify --own-bank"),
+        (("backtest", "draft.toml", *BACKTEST, "--since", "2028-01-01"), "no payments since"),
+        (("status", "--bank", "7"), "no [[monitoring]] table for bank 7"),
+    ],
+)
+def test_an_error_says_what_to_do(words, error):
+    Path("draft.toml").write_text(rule_file("amount > 1"))
+    result = run(*words)
+    assert result.exit_code == 1
+    assert error in result.stderr
+
+
+def test_two_officers_cannot_share_a_key():
+    key = LocalSigner(bytes([1]) * 32).key.hex()
+    Path("fraud.toml").write_text(
+        f'[[monitoring]]\nbank = 2\nofficers = {{a = "{key}", b = "{key}"}}'
+    )
+    assert "each with a different key" in run("status").stderr
+
+
+def test_a_draft_is_checked_against_the_network_and_tested_on_its_ledger(monkeypatch):
+    town, url = Town(), f"sqlite:///{Path.cwd()}/books.sqlite"
+    alice, bob = town.open(ALDER), town.open(BIRCH)
+    town.seal(town.issues(alice, 1_000_00), town.pays(alice, bob, 300_00), town.pays(alice, bob, 1))
+
+    async def fill():
+        books = await filled_books(open_database(url), town)
+        await books.database.close()
+
+    asyncio.run(fill())
+    monkeypatch.setattr(workspace, "open_ledger", lambda _: Books(open_database(url), town.genesis))
+    Path("customers.csv").write_text(f"account,kind\n{alice.account.hex()},person\n")
+    Path("fraud.toml").write_text('books = "books.toml"\ncustomers = "customers.csv"')
+    draft = rule_file("amount > 100", fields='asset = "USD"\ncustomer = "person"')
+    for text, expected in (
+        (draft, "Amount: 300.00 USD (rule: more than 100.00 USD)"),
+        (draft.replace("USD", "UDS"), "the network has no asset UDS"),
+        (draft.replace("bank = 2", "bank = 9"), "its banks are 1 (Central Bank), 2 (Alder Bank)"),
+    ):
+        Path("draft.toml").write_text(text)
+        assert expected in run("backtest", "draft.toml").output
