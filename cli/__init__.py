@@ -13,6 +13,7 @@ from tallystick.cli.doctor.commands import doctor
 from tallystick.cli.edge.commands import edge_app
 from tallystick.cli.fraud import fraud_app
 from tallystick.cli.fraud_rules import monitoring_app
+from tallystick.cli.fraud_screening import screening_app
 from tallystick.cli.iso_gateway import run_iso, send_messages
 from tallystick.cli.iso_interbank import make_card, prove_message, trust_card
 from tallystick.cli.iso_report import report as report_account
@@ -43,6 +44,7 @@ books_app.command("install")(install_books)
 web3_app.command("install")(install_web3)
 relay_app.command("install")(install_relay)
 fraud_app.command("install")(install_fraud)
+fraud_app.add_typer(screening_app, name="screening")
 fraud_app.add_typer(monitoring_app, name="rules")
 
 __all__ = [

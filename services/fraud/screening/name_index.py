@@ -1,8 +1,7 @@
 """Finds the list entries that match a name or an identifier.
 
-Scoring every listed name with `similarity.compare` would be too slow. rapidfuzz first compares the
-screened name with all listed words and names in native code, and only the most promising names are
-scored.
+Scoring every listed name with `similarity.compare` would be too slow. `StringSearch` first finds
+the similar listed words and names, and only the most promising names are scored.
 """
 
 from collections import defaultdict
@@ -10,13 +9,11 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
-from rapidfuzz import process
-from rapidfuzz.distance import Indel
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
 from tallystick.services.fraud.screening.normalization import Name, normalize
 from tallystick.services.fraud.screening.similarity import Difference, compare
+from tallystick.services.fraud.screening.string_search import StringSearch
 from tallystick.services.fraud.screening.vocabulary import BUSINESS_WORDS, PARTICLES
 
 WEAK_ALIAS: Final = 15
@@ -66,11 +63,11 @@ class NameIndex:
             lengths.append(sum(map(len, keys)))
             for key in keys:
                 postings[key].append(number)
-        self._words = list(postings)
+        self._words = StringSearch(list(postings))
         self._postings = [np.array(each, np.int32) for each in postings.values()]
         self._posting_counts = np.array([len(each) for each in self._postings], np.int32)
         self._lengths = np.array(lengths, np.float32)
-        self._unspaced = ["".join(each.name.sounds) for each in self._listed]
+        self._unspaced = StringSearch(["".join(each.name.sounds) for each in self._listed])
 
     def __len__(self) -> int:
         """The number of indexed names."""
@@ -84,8 +81,8 @@ class NameIndex:
         best: dict[tuple[str, str], Match] = {}
         candidates = self._candidates(name)
         for at in range(0, len(candidates), CANDIDATES):
-            scored = (_match(name, self._listed[each]) for each in candidates[at : at + CANDIDATES])
-            matches = [each for each in scored if each.score >= threshold]
+            batch = (self._listed[each] for each in candidates[at : at + CANDIDATES])
+            matches = [found for each in batch if (found := _match(name, each, threshold))]
             if not matches:
                 break
             for match in matches:
@@ -117,21 +114,19 @@ class NameIndex:
         """Return the numbers of the listed names that may match, most promising first."""
         keys = _keys(name)
         covered = np.zeros(len(self._listed), np.float32)
-        for key, row in zip(
-            keys, _similarities(keys, self._words, WORD_SIMILARITY_MIN), strict=True
-        ):
-            similar = np.flatnonzero(row)
+        for key in keys:
+            similar, scores = self._words.similar(key, WORD_SIMILARITY_MIN)
             if len(similar):
                 names = np.concatenate([self._postings[each] for each in similar.tolist()])
                 best = np.zeros_like(covered)
-                np.maximum.at(best, names, np.repeat(row[similar], self._posting_counts[similar]))
+                np.maximum.at(best, names, np.repeat(scores, self._posting_counts[similar]))
                 covered += best * len(key)
         letters = sum(map(len, keys))
         of_shorter = np.minimum(covered / np.minimum(self._lengths, letters), 1)
         of_longer = np.minimum(covered / np.maximum(self._lengths, letters), 1)
-        by_words = np.where(of_shorter >= COVERAGE_MIN, 0.7 * of_shorter + 0.3 * of_longer, 0)
-        unspaced = _similarities(["".join(name.sounds)], self._unspaced, NAME_SIMILARITY_MIN)[0]
-        promise = np.maximum(by_words, unspaced)
+        promise = np.where(of_shorter >= COVERAGE_MIN, 0.7 * of_shorter + 0.3 * of_longer, 0)
+        similar, scores = self._unspaced.similar("".join(name.sounds), NAME_SIMILARITY_MIN)
+        promise[similar] = np.maximum(promise[similar], scores)
         found = np.flatnonzero(promise)
         ranked = found[np.argsort(-promise[found], kind="stable")]
         return list(map(int, ranked[:CANDIDATES_MAX]))
@@ -147,16 +142,13 @@ def _keys(name: Name) -> list[str]:
     return list(dict.fromkeys(distinctive or name.sounds))
 
 
-def _similarities(queries: list[str], choices: list[str], minimum: float) -> NDArray[np.float32]:
-    scorer = Indel.normalized_similarity
-    return np.asarray(process.cdist(queries, choices, scorer=scorer, score_cutoff=minimum))
-
-
-def _match(name: Name, listed: _Listed) -> Match:
+def _match(name: Name, listed: _Listed, threshold: int) -> Match | None:
     score, differences = compare(name, listed.name)
     if listed.is_weak:
         score -= WEAK_ALIAS
         differences += (Difference("weak alias", "", listed.text, WEAK_ALIAS),)
+    if score < threshold:
+        return None
     reasons = tuple(map(str, differences)) or (
         "same words, ignoring order, case, accents, titles and legal forms",
     )

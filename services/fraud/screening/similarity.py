@@ -103,15 +103,16 @@ def _without_spaces(screened: Name, listed: Name, letters: int) -> Difference:
 def _joined(words: list[_Word], others: list[_Word], ignored: tuple[str, ...]) -> list[_Word]:
     """Join neighbouring words, or a word and its legal form, that the other name writes as one."""
     targets = [each.sound for each in others if each not in words]
-    found, at = [], 0
+    found, at, longest = [], 0, max(map(len, targets), default=0)
     while at < len(words):
         word, count = words[at], 1
-        for length in range(2, min(_JOINED_WORDS_MAX, len(words) - at) + 1):
-            parts = words[at : at + length]
-            sound = "".join(each.sound for each in parts)
-            slack = min(len(each.sound) for each in parts) > 1
-            if any(OSA.distance(sound, each, score_cutoff=1) <= slack for each in targets):
-                word, count = _Word("".join(each.text for each in parts), sound), length
+        (text, sound), slack = word, len(word.sound) > 1
+        for length, part in enumerate(words[at + 1 : at + _JOINED_WORDS_MAX], 2):
+            text, sound, slack = text + part.text, sound + part.sound, slack and len(part.sound) > 1
+            if len(sound) > longest + 1:
+                break
+            if any(OSA.distance(sound, each) <= slack for each in targets):
+                word, count = _Word(text, sound), length
         found.append(word)
         at += count
     for form in ignored:
@@ -173,7 +174,7 @@ def _is_distinctive(word: str) -> bool:
 
 
 def _is_initial(one: str, other: str) -> bool:
-    return one[0] == other[0] and one[0].isalpha() and (len(one) == 1) != (len(other) == 1)
+    return one[0] == other[0] and (len(one) == 1) != (len(other) == 1) and one[0].isalpha()
 
 
 def _pair_points(one: _Word, other: _Word, letters: int) -> float:
