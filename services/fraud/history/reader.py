@@ -41,6 +41,8 @@ RUN_ROWS: Final = 200_000
 ROWS_MAX: Final = 100_000_000
 """Maximum number of payments in a file, which bounds the temporary files to 500."""
 ERRORS_SHOWN: Final = 10
+WHOLE_AMOUNTS_MAX: Final = 100
+"""If more amounts than this are whole numbers and none has a fraction, they may be minor units."""
 _TOTALS: Final = frozenset(("total", "totals", "grandtotal", "sum", "summe", "gesamt"))
 _NEGATIVE: Final = re.compile(r"([^\d]*)[-−](.*\d.*)|(.*\d)-|\((.*)\)")
 _HEADER_ASSET: Final = re.compile(r"[(\[](?:in )?([A-Z]{3})[)\]]")
@@ -152,6 +154,7 @@ class _RowParser:
             )
 
     def _infer_formats(self) -> None:
+        whole, has_fractions = 0, False
         for row in self._table.rows():
             try:
                 fields = self._table.fields(row)
@@ -163,6 +166,15 @@ class _RowParser:
             if not self._sign.mark:
                 self._sign = decimal_sign([(row.number, amount)])
             self._times.order = self._times.order or order_shown(_time_text(fields))
+            has_fractions |= "." in amount or "," in amount
+            whole += self._settings.exponent(fields.get("asset", "").upper() or self._asset) > 0
+        is_stated = self._amount == "amount_minor" or "amount" in self._options.columns
+        if whole > WHOLE_AMOUNTS_MAX and not has_fractions and not is_stated:
+            header = self._table.header[self._table.columns["amount"]]
+            raise OperationalError(
+                f"no amount has decimal places: specify --column amount_minor={header!r} if they "
+                f"are minor units (cents), or --column amount={header!r} if they are not"
+            )
 
     def payments(self) -> Iterator[LabelledPayment]:
         """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
