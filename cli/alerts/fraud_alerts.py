@@ -64,6 +64,15 @@ FRAUD_ALARMS: Final = (
         "valid model remains in use. See the log for the file name.",
     ),
     Alarm(
+        "MonitoringRulesInvalid",
+        Severity.TICKET,
+        "tallystick_fraud_rule_errors > 0",
+        60,
+        "{{ $labels.node }} cannot load a bank's monitoring rules",
+        "A rule file or its approval log is unreadable or has been modified. That bank's "
+        "previous rules remain in use. See the log for the file name.",
+    ),
+    Alarm(
         "ScoresMissing",
         Severity.PAGE,
         f"({_MISSING} >= 10) / {_ASKED} > 0.1",

@@ -16,6 +16,7 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.fraud_dispositions import verdicts
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.history.cells import OTHER_BANK
 from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, observations
 from tallystick.services.fraud.payment_record import UNSPECIFIED, LabelledPayment
 from tallystick.services.fraud.payment_source import all_payments
@@ -23,7 +24,6 @@ from tallystick.services.fraud.payment_source import all_payments
 EXAMPLES_MAX: Final = 3
 """Number of recent matches that a report shows."""
 _BATCH_SIZE: Final = 5_000
-_OTHER_BANK: Final = -2
 
 
 @dataclass(slots=True)
@@ -170,7 +170,7 @@ def replay_history(backtest: Backtest, payments: Iterable[LabelledPayment], own_
         banks = each.payment.bank, each.payment.payee_bank
         has_own |= any(bank in numbers for bank in banks)
         lacks_banks |= banks == (UNSPECIFIED, UNSPECIFIED)
-        payer_bank, payee_bank = (numbers.get(bank, _OTHER_BANK) for bank in banks)
+        payer_bank, payee_bank = (numbers.get(bank, OTHER_BANK) for bank in banks)
         payment = replace(each.payment, bank=payer_bank, payee_bank=payee_bank)
         backtest.add(replace(each, payment=payment))
     if not has_own:
