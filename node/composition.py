@@ -67,6 +67,7 @@ from tallystick.node.runtime.signature_workers import (
     OffloadingVerifiers,
     Verifiers,
     process_verifiers,
+    report_no_workers,
     thread_verifiers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
@@ -427,7 +428,7 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
             try:
                 workers = process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
             except (OSError, NotImplementedError) as error:  # a sandbox without shared memory
-                _log.warning("signature verifier processes cannot start", error=str(error))
+                report_no_workers(error)
                 return InlineVerifiers(BodyChecker(genesis))
             return OffloadingVerifiers(BodyChecker(genesis), workers)
 

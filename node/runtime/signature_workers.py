@@ -172,14 +172,17 @@ class PoolVerifiers:
 class OffloadingVerifiers:
     """Checks small jobs on the event loop thread, and passes the others to workers.
 
-    Worker processes need a second to start. Until one has responded, all jobs are checked inline,
-    so that neither payments nor proposals wait for them. The same applies if they cannot start.
+    Worker processes need a second to start. Until they respond, all jobs are checked inline, so
+    that neither payments nor proposals wait for them. The same applies permanently if they cannot
+    start or one of them dies, which also happens when systemd stops the whole service.
     """
 
     def __init__(self, checker: Checker, workers: PoolVerifiers) -> None:
         self._inline = InlineVerifiers(checker)
         self._workers = workers
-        self._started: asyncio.Task[bool] | None = None
+        self._starting: asyncio.Task[None] | None = None
+        self.has_workers = False
+        """Whether large jobs currently go to the workers."""
         self.parallel = workers.parallel
         self.counters = self._inline.counters = workers.counters
 
@@ -187,25 +190,32 @@ class OffloadingVerifiers:
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
         if len(bodies) >= HANDOFF_MIN:
-            self._started = self._started or asyncio.create_task(self._start())
-            if self._started.done() and self._started.result():
-                return await self._workers.check(bodies, ids)
+            self._starting = self._starting or asyncio.create_task(self._start())
+            if self.has_workers:
+                try:
+                    return await self._workers.check(bodies, ids)
+                except (OperationalError, BrokenProcessPool) as error:
+                    self.has_workers = False
+                    report_no_workers(error)
         return await self._inline.check(bodies, ids)
 
-    async def _start(self) -> bool:
-        """Start the workers and return whether they run. A sandbox may forbid them."""
+    async def _start(self) -> None:
         try:
             await self._workers.start()
+            self.has_workers = True
         except (BrokenProcessPool, OSError) as error:
-            _log.warning("signature verifier processes cannot start", error=str(error))
-            return False
-        return True
+            report_no_workers(error)
 
     async def close(self) -> None:
-        if self._started is not None:
-            self._started.cancel()
-            await asyncio.gather(self._started, return_exceptions=True)
+        if self._starting is not None:
+            self._starting.cancel()
+            await asyncio.wait([self._starting])
         await self._workers.close()
+
+
+def report_no_workers(error: Exception) -> None:
+    """Log that the node verifies signatures itself until it is restarted, which is slower."""
+    _log.warning("no signature verifier processes; checking inline", error=str(error))
 
 
 def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
