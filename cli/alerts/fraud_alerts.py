@@ -73,6 +73,22 @@ FRAUD_ALARMS: Final = (
         "previous rules remain in use. See the log for the file name.",
     ),
     Alarm(
+        "SanctionsListStale",
+        Severity.TICKET,
+        "tallystick_fraud_sanctions_list_age_seconds > 259200",
+        300,
+        "A sanctions list of {{ $labels.node }} is out of date",
+        "It was last imported {{ $value | humanizeDuration }} ago. Newer listings are not screened.",
+    ),
+    Alarm(
+        "ScreeningFailing",
+        Severity.PAGE,
+        "tallystick_fraud_screening_error == 1",
+        60,
+        "Sanctions screening fails at {{ $labels.node }}",
+        "A list cannot be loaded, or a database is unavailable. See the log for the cause.",
+    ),
+    Alarm(
         "ScoresMissing",
         Severity.PAGE,
         f"({_MISSING} >= 10) / {_ASKED} > 0.1",

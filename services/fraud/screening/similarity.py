@@ -74,7 +74,8 @@ def compare(screened: Name, listed: Name) -> Similarity:
     ours, theirs = _words(screened), _words(listed)
     letters = min(sum(map(len, screened.words)), sum(map(len, listed.words)))
     readings = [_differences(ours, theirs, letters)]
-    joined = _joined(ours, theirs, screened.ignored), _joined(theirs, ours, listed.ignored)
+    split = _split(ours, theirs)
+    joined = _joined(split, theirs, screened.ignored), _joined(theirs, split, listed.ignored)
     if joined != (ours, theirs):
         spacing = Difference("spacing", " ".join(screened.words), " ".join(listed.words), SPACING)
         readings.append([spacing, *_differences(*joined, letters)])
@@ -98,6 +99,18 @@ def _without_spaces(screened: Name, listed: Name, letters: int) -> Difference:
     points = SPACING + edits * (2 * PER_EDIT + (PER_SHARE_OF_WORD + PER_SHARE_OF_NAME) / letters)
     kind = "spacing and spelling" if edits else "spacing"
     return Difference(kind, " ".join(screened.words), " ".join(listed.words), points)
+
+
+def _split(words: list[_Word], others: list[_Word]) -> list[_Word]:
+    """Split each word that consists of two words of the other name, in any order."""
+    by_text, found = {each.text: each for each in others}, []
+    for word in words:
+        parts = [word]
+        for first in () if word.text in by_text else others:
+            if word.text.startswith(first.text) and word.text[len(first.text) :] in by_text:
+                parts = [first, by_text[word.text[len(first.text) :]]]
+        found += parts
+    return found
 
 
 def _joined(words: list[_Word], others: list[_Word], ignored: tuple[str, ...]) -> list[_Word]:

@@ -1,0 +1,134 @@
+"""Published lists import completely, and a damaged one is refused with its line."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tallystick.services.fraud.screening import list_files
+from tallystick.services.fraud.screening.entries import encode_entries
+from tallystick.services.fraud.screening.list_files import DamagedList
+from tallystick.services.fraud.screening.list_import import READERS
+
+NULL = "-0- ,"
+OFAC = {
+    "SDN.CSV": f'7,"VARNIK, Oskel","individual","ONE] [TWO",{NULL * 7}"DOB 02 Mar 1961; a.k.a. \'OLD "\r\n'
+    f'9,"BRINEHOLM BANK",-0- ,"ONE",{NULL * 7}"SWIFT/BIC BRINXXAAXXX."\r\n\x1a',
+    "ALT.CSV": '7,1,"aka","VÄRNICK, Oscar",-0- ',
+    "ADD.CSV": '9,1,-0- ,"Port Alder","Nowhere",-0- \r\n',
+    "SDN_COMMENTS.CSV": '7,"HERON\'."\r\n8,"orphan"\r\n',
+}
+UN = """<?xml version="1.0"?>
+<CONSOLIDATED_LIST dateGenerated="2026-02-27T00:00:09Z"><INDIVIDUALS>
+<INDIVIDUAL><FIRST_NAME>OSKEL </FIRST_NAME><SECOND_NAME/><THIRD_NAME>VARNIK</THIRD_NAME>
+<REFERENCE_NUMBER>XXi.1</REFERENCE_NUMBER><NAME_ORIGINAL_SCRIPT>Оскел Варник</NAME_ORIGINAL_SCRIPT>
+<INDIVIDUAL_ALIAS><QUALITY/><ALIAS_NAME/></INDIVIDUAL_ALIAS>
+<INDIVIDUAL_ALIAS><QUALITY>Low</QUALITY><ALIAS_NAME>Heron</ALIAS_NAME></INDIVIDUAL_ALIAS>
+</INDIVIDUAL></INDIVIDUALS></CONSOLIDATED_LIST>"""
+SIMPLE = (
+    '"id","schema","name","aliases","identifiers","added_later","last_seen"\n'
+    '"NK-1","Company","Brineholm\nBank","""Brine; Holm"";BHB Trust","BRINXXAA;77","","2026-03-01T06:00:00"\n'
+    '"NK-2","Person","Oskel Varnik","","PASSPORT","","2026-02-01T06:00:00"\n'
+)
+
+
+def ofac_folder(folder: Path, encoding: str = "utf-8", **changes: str) -> Path:
+    for name, text in OFAC.items():
+        (folder / name).write_bytes(changes.get(name[:-4], text).encode(encoding))
+    return folder
+
+
+def written(folder: Path, text: str) -> Path:
+    (folder / "list").write_text(text, "utf-8")
+    return folder / "list"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+def test_ofac_files_are_joined_and_remarks_continue_in_the_comments(tmp_path, encoding):
+    found = READERS["ofac-sdn"](ofac_folder(tmp_path, encoding) / "SDN.CSV")
+    person, bank = found.entries
+    assert (person.kind, person.aliases) == ("person", ("VÄRNICK, Oscar",))
+    assert (person.weak_aliases, person.birth_dates) == (("OLD HERON",), ("02 Mar 1961",))
+    assert person.programs == ("ONE", "TWO")
+    assert (bank.identifiers, bank.addresses) == (("BRINXXAA",), ("Port Alder, Nowhere",))
+    assert found.warnings == ("sdn_comments.csv, line 2: entry 8 is not on the list",)
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"ALT": OFAC["ALT.CSV"] + "\n||||"}, "ALT.CSV, line 2: expected 5 columns, found 1"),
+        ({"ALT": '8,1,"aka","OTHER",-0- '}, "ALT.CSV, line 1: entry 8 is not on the list"),
+        ({"ALT": '7,1,"aka",-0- ,-0- '}, "line 1: column 4 is empty"),
+        ({"ALT": ""}, "ALT.CSV: the file is empty"),
+        ({"SDN": OFAC["SDN.CSV"][:-12]}, "SDN.CSV, line 2: the row is not valid CSV"),
+        ({"SDN": OFAC["SDN.CSV"].replace("\n9,", "\n7,")}, "line 2: entry 7 appears twice"),
+        ({"SDN": "<html>Access denied</html>"}, "line 1: the file is a web page"),
+    ],
+)
+def test_damaged_ofac_files_are_refused(tmp_path, changes, message):
+    with pytest.raises(DamagedList, match=message):
+        READERS["ofac-sdn"](ofac_folder(tmp_path, **changes))
+
+
+def test_ofac_entries_are_refused_without_their_aliases(tmp_path):
+    (ofac_folder(tmp_path) / "ALT.CSV").unlink()
+    with pytest.raises(DamagedList, match=r"alt\.csv: the file is missing"):
+        READERS["ofac-sdn"](tmp_path)
+
+
+def test_un_names_are_joined_from_their_parts(tmp_path):
+    found = READERS["un"](written(tmp_path, UN))
+    (entry,) = found.entries
+    assert (entry.id, entry.name, found.published) == ("XXi.1", "OSKEL VARNIK", "2026-02-27")
+    assert (entry.aliases, entry.weak_aliases) == (("Оскел Варник",), ("Heron",))
+
+
+def test_opensanctions_fields_hold_quoted_lists(tmp_path):
+    found = READERS["opensanctions"](written(tmp_path, SIMPLE))
+    bank, person = found.entries
+    assert (bank.name, bank.aliases) == ("Brineholm Bank", ("BHB Trust", "Brine; Holm"))
+    assert (bank.identifiers, person.identifiers) == (("BRINXXAA",), ())
+    assert found.published == "2026-03-01"
+
+
+@pytest.mark.parametrize(
+    ("list_format", "text", "message"),
+    [
+        ("un", UN[:-30], "line 7: the XML is malformed"),
+        ("un", UN.replace("XXi.1", ""), "line 3: the INDIVIDUAL has no REFERENCE_NUMBER"),
+        ("un", UN.replace("?>", "?><!DOCTYPE a>"), "line 1: the file has a DOCTYPE"),
+        ("un", "<sdnList/>", "this is not the UN list"),
+        ("un", "<CONSOLIDATED_LIST/>", "no entries"),
+        ("opensanctions", SIMPLE + '"NK-3","Person"', "line 5: expected 7 columns, found 2"),
+        ("opensanctions", SIMPLE.replace("Oskel Varnik", " "), "line 4: the entry has no name"),
+        ("opensanctions", SIMPLE.replace('"aliases"', "x"), "lacks the columns aliases"),
+        ("opensanctions", SIMPLE.partition("\n")[0], "no entries"),
+    ],
+)
+def test_other_damaged_lists_are_refused(tmp_path, list_format, text, message):
+    with pytest.raises(DamagedList, match=message) as refused:
+        READERS[list_format](written(tmp_path, text))
+    assert "varnik" not in str(refused.value).lower()
+
+
+def test_a_file_over_the_size_limit_is_refused(tmp_path, monkeypatch):
+    path = written(tmp_path, SIMPLE)
+    monkeypatch.setattr(list_files, "FILE_BYTES_MAX", len(SIMPLE))
+    assert len(READERS["opensanctions"](path).entries) == 2
+    with pytest.raises(DamagedList, match="larger than"):
+        READERS["opensanctions"](written(tmp_path, SIMPLE + "\n"))
+
+
+def test_the_published_lists_import_completely(shared_vectors, tmp_path):
+    folder = shared_vectors / "sanctions"
+    sdn, other = (READERS[each](folder / "ofac") for each in ("ofac-sdn", "ofac-consolidated"))
+    assert (len(sdn.entries), len(other.entries)) == (7_379, 442)
+    assert 9_600 < sum(len(each.aliases) for each in sdn.entries) <= 9_682  # some are repeated
+    kinds = [each.kind for each in READERS["un"](folder / "un" / "UN_consolidated.xml").entries]
+    assert (kinds.count("person"), kinds.count("organization")) == (730, 273)
+    assert encode_entries(other.entries) == encode_entries(other.entries[::-1])
+    shutil.copyfile(folder / "ofac" / "sdn.csv", tmp_path / "sdn.csv")
+    shutil.copyfile(folder / "malformed" / "alt.csv", tmp_path / "alt.csv")
+    with pytest.raises(DamagedList, match=r"alt\.csv, line 9683: expected 5 columns"):
+        READERS["ofac-sdn"](tmp_path)
