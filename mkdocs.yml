@@ -114,6 +114,7 @@ nav:
       - reference/wire-formats.md
       - reference/benchmarks.md
       - reference/fraud-model-evaluation.md
+      - reference/history-files.md
   - Security:
       - repository/THREAT_MODEL.md
       - repository/SECURITY.md

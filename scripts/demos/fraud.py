@@ -2,8 +2,8 @@
 scores, and is rolled back when the payments drift.
 
 The ledger starts with four weeks of ordinary payments from a simulated town
-(`localnet.backdated_network`). The ring follows a pattern that is not in the training data and was
-written without knowledge of the model's features. In the demo it runs in seconds instead of a day.
+(`localnet.backdated_network`). The ring's generator is not used in training, although similar
+patterns are. In the demo the ring runs in seconds instead of a day.
 docs/reference/fraud-model-evaluation.md reports how often such rings are detected.
 """
 
@@ -132,7 +132,7 @@ class FraudDemo:
     def approve(self) -> bool:
         self.stage.chapter(
             "Train and approve a model",
-            "Anna trains a model on a month of simulated payments from other towns. It is not "
+            "Anna trains a model on two months of simulated payments from other towns. It is not "
             "used until a second person has reviewed its model card and approved it.",
         )
         (self.network.folder / "scores.toml").write_text(RULE.format(account=self.network.set_up_service()))  # fmt: skip
@@ -166,7 +166,7 @@ class FraudDemo:
         self.stage.chapter(
             "Detect a money mule ring",
             "Victims pay mules, who keep a fee and forward the rest. The model was not "
-            "trained on this pattern. Every payment is within the AML limits, and is sent "
+            "trained on this ring. Every payment is within the AML limits, and is sent "
             "even if the previous one was held.",
         )
         self.waits: list[tuple[Customer, Outcome]] = []

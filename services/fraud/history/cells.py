@@ -5,6 +5,7 @@ silently train a model on wrong data.
 """
 
 import re
+import unicodedata
 from collections.abc import Mapping
 from functools import lru_cache
 from hashlib import sha256
@@ -72,9 +73,9 @@ def is_null(text: str) -> bool:
 @lru_cache(maxsize=65_536)
 def account_of(text: str) -> bytes:
     """Return the 20-byte id of an account: a ledger id itself, or a hash of any other identifier,
-    such as an IBAN. Case and spaces are ignored.
+    such as an IBAN. Case, spaces, NUL padding and Unicode normalization are ignored.
     """
-    compact = "".join(text.split()).upper()
+    compact = "".join(unicodedata.normalize("NFKC", text).replace("\0", "").split()).upper()
     if is_null(compact):
         raise ValueError("an account is empty")
     if _SHORTENED.fullmatch(compact):

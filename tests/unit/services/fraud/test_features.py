@@ -216,8 +216,8 @@ def test_what_is_no_memory_is_named_as_such(dumped: bytes) -> None:
         PaymentHistory.restored(dumped)
 
 
-def test_a_memory_of_other_features_is_not_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    dumped = PaymentHistory().dump()
+def test_a_history_from_a_later_feature_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(features, "VERSION", features.VERSION + 1)
+    dumped = PaymentHistory().dump()
     with pytest.raises(OperationalError, match="has feature version"):
         PaymentHistory.restored(dumped)

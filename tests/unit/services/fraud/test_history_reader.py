@@ -109,6 +109,10 @@ def test_an_invalid_file_is_refused_with_the_cause(tmp_path, content, error):
         read(tmp_path, content)
 
 
+def test_an_account_is_the_same_with_padding_or_decomposed_accents():
+    assert account_of("Zo\u00eb 1") == account_of("ZOE\u03081\0\0") != account_of("Zoe 1")
+
+
 def test_invalid_rows_can_be_skipped_and_are_reported(tmp_path):
     skipped = []
     assert len(read(tmp_path, HEAD + "x,A,B,1,EUR,0\n" + ROW, on_bad_row=skipped.append)) == 1
