@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from typing import Final
 
-from tallystick.network.wire.errors import invariant
+from tallystick.network.wire.errors import InvariantError, invariant
 from tallystick.network.wire.hashing import level_above
 
 EMPTY_ROOT: Final = sha256(b"").digest()
@@ -32,46 +32,38 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 class Tree:
     """An immutable Merkle tree that stores every level. It costs 64 bytes and one hash per leaf."""
 
-    __slots__ = ("_levels", "root", "size")
+    __slots__ = ("_last", "_lower", "_upper", "root", "size")
 
     def __init__(self, leaf_hashes: Sequence[bytes]) -> None:
         """Build the tree from 32-byte leaf hashes, in order."""
         level = b"".join(leaf_hashes)
         self.size = len(leaf_hashes)
         invariant(len(level) == 32 * self.size, "a leaf hash is not 32 bytes", leaves=self.size)
-        self._levels = [level]
+        levels = []
         while len(level) > 32:
+            levels.append(level)
             level = level_above(level)
-            self._levels.append(level)
+        self._lower, self._upper = levels[:3], levels[3:]
+        self._last: tuple[int, tuple[bytes, ...]] = (-1, ())
         self.root = level or EMPTY_ROOT
 
     def path(self, index: int) -> tuple[bytes, ...]:
-        """Return the inclusion path of leaf `index`, from the leaf upwards."""
-        invariant(0 <= index < self.size, "leaf index out of range", index=index, size=self.size)
-        return _siblings(self._levels[:-1], index)
+        """Return the inclusion path of leaf `index`, from the leaf upwards.
+
+        Groups of eight adjacent leaves share all but three siblings, and a block's receipts are
+        requested in order, so the shared part of the last path is reused.
+        """
+        if not 0 <= index < self.size:
+            raise InvariantError("leaf index out of range", index=index, size=self.size)
+        group, upper = self._last
+        if group != index >> 3:
+            upper = _siblings(self._upper, index >> 3)
+            self._last = index >> 3, upper
+        return _siblings(self._lower, index) + upper
 
     def paths(self, indexes: Sequence[int]) -> list[tuple[bytes, ...]]:
-        """Return the inclusion paths of many leaves.
-
-        Groups of eight adjacent leaves share all but three siblings, so the shared part is computed
-        once.
-        """
-        if len(indexes) == 1:
-            return [self.path(indexes[0])]
-        invariant(
-            not indexes or (min(indexes) >= 0 and max(indexes) < self.size),
-            "leaf index out of range",
-            size=self.size,
-        )
-        below, above = self._levels[:-1][:3], self._levels[:-1][3:]
-        shared: dict[int, tuple[bytes, ...]] = {}
-        paths = []
-        for index in indexes:
-            upper = shared.get(index >> 3)
-            if upper is None:
-                upper = shared[index >> 3] = _siblings(above, index >> 3)
-            paths.append(_siblings(below, index) + upper)
-        return paths
+        """Return the inclusion paths of many leaves. This is fastest in ascending order."""
+        return list(map(self.path, indexes))
 
 
 def _siblings(levels: Sequence[bytes], index: int) -> tuple[bytes, ...]:

@@ -37,10 +37,12 @@ from tallystick.server.http.error_responses import (
     retry_later_message,
 )
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.plain_response import PlainResponse
 
 M = TypeVar("M", bound=BaseModel)
 
 JSON: Final = "application/json"
+_JSON_TEXT: Final = f"{JSON}; charset=utf-8"
 MSGPACK: Final = "application/msgpack"
 STATES: Final = {"refused": 0, "received": 1, "accepted": 2, "final": 3, "pending": 4}
 REQUEST_MAX: Final = "Tallystick-Transactions-Max"
@@ -81,11 +83,13 @@ async def submit(request: web.Request) -> web.Response:
     if bulky:
         # Refuse before reading the body, so that refusals stay cheap under overload.
         _refuse_when_full(parts)
-    length = request.content_length
-    # Assume the maximum size if there is no Content-Length. aiohttp stops reading at that limit.
-    size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
-    with parts.quotas.reading.of(principal.name, max(1, size)):
-        body = await read_body(request)
+    body = _arrived_body(request)
+    if body is None:
+        length = request.content_length
+        # Assume the maximum size without a Content-Length. aiohttp stops reading at that limit.
+        size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
+        with parts.quotas.reading.of(principal.name, max(1, size)):
+            body = await read_body(request)
     # The body stays in memory until the response is ready, which may take a minute.
     with parts.quotas.reading.of(principal.name, len(body)):
         try:
@@ -144,9 +148,9 @@ async def _json_answer(request: web.Request, body: bytes) -> web.Response:
         return _single_refusal(answers[0], results[0])
     if once:
         short = schemas.ShortTransactionsResponse(results=results, batches=list(batches.values()))
-        return web.Response(text=short.model_dump_json(), content_type=JSON)
+        return PlainResponse(short.model_dump_json().encode(), _JSON_TEXT)
     text = schemas.TransactionsResponse(results=results).model_dump_json()
-    return web.Response(text=text, content_type=JSON)
+    return PlainResponse(text.encode(), _JSON_TEXT)
 
 
 def _wants_batches_once(request: web.Request) -> bool:
@@ -176,12 +180,19 @@ def _refuse_when_full(parts: ApiParts) -> None:
         raise Refused(RejectReason.OVERLOADED)
 
 
+def _arrived_body(request: web.Request) -> bytes | None:
+    """Return the body if all of it has arrived and it is within the size limit, or None. A small
+    body arrives with the headers, and then needs no timer.
+    """
+    content = request.content
+    is_whole = content.is_eof() and content.total_bytes <= bounds.BODY_BYTES_MAX
+    return content.read_nowait() if is_whole else None
+
+
 async def read_body(request: web.Request) -> bytes:
     """Read the whole request body. The client gets 408 if it does not arrive within `BODY_READ_S`,
     and 413 if it exceeds `BODY_BYTES_MAX`.
     """
-    if request.content.is_eof():  # a small body arrives with the headers, and needs no timer
-        return await request.read()
     try:
         async with asyncio.timeout(bounds.BODY_READ_S):
             return await request.read()
@@ -380,4 +391,4 @@ async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Respon
         told = answer if answer.height in bundles else _without_receipt(answer)
         reason = told.reason.number if told.reason else 0
         rows.append((STATES[told.state], told.body_id, reason, told.height, told.index))
-    return web.Response(body=_encode((rows, list(bundles.values()))), content_type=MSGPACK)
+    return PlainResponse(_encode((rows, list(bundles.values()))), MSGPACK)

@@ -8,13 +8,12 @@ state and the block heights.
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-import structlog
-
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.schemas import TransactionResult
 from tallystick.node.core.effects import Answer
 from tallystick.server.http.error_responses import OVERLOAD
+from tallystick.server.process.log_setup import CachedLogger
 
 HEIGHTS_MAX: Final = 16
 """Maximum block heights in one log line. A request of 2,048 transactions spans only a few
@@ -24,12 +23,12 @@ blocks.
 Tally: TypeAlias = dict[tuple[str, RejectReason | None], int]
 """The number of a request's results with each state and reason."""
 
-log = structlog.get_logger("tallystick.api")
+_log = CachedLogger("tallystick.api")
 
 
 def log_one(principal: str, result: TransactionResult) -> None:
     """Log the result of a request with a single transaction."""
-    log.info(
+    _log.current().info(
         "submitted",
         principal=principal,
         account=result.account,
@@ -58,7 +57,7 @@ def log_many(principal: str, answers: Sequence[Answer], tally: Tally) -> None:
         if reason is not None:
             reasons[reason.code] = reasons.get(reason.code, 0) + count
     heights = sorted({each.height for each in answers if each.state == "final"})
-    log.info(
+    _log.current().info(
         "submitted",
         principal=principal,
         transactions=len(answers),
@@ -73,7 +72,7 @@ def log_refused(principal: str, refused: Refused) -> None:
     floods and clients retry them.
     """
     if refused.reason not in OVERLOAD:
-        log.info("submission refused", principal=principal, reason=refused.reason.code)
+        _log.current().info("submission refused", principal=principal, reason=refused.reason.code)
 
 
 def _outcome(receipt: Any) -> dict[str, object]:

@@ -421,9 +421,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                     end = start + len(job.bodies)
                     self._step(BodiesChecked(job.token, verdicts[start:end]))
                     start = end
-                # Reading a queue that is never empty does not yield to the loop.
-                await asyncio.sleep(0)
-                await asyncio.sleep(0)
+                if not self._checks.empty():  # `get` would return without yielding to the loop
+                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)
         except Exception as error:  # noqa: BLE001  # a lost check is a lost transaction
             self._fail(error)
 

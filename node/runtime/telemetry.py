@@ -102,7 +102,7 @@ class Telemetry:
         if isinstance(settled, int):
             self._settled.inc(settled)
         rejected = event.facts.get("rejected")
-        if isinstance(rejected, Mapping):
+        if rejected and isinstance(rejected, Mapping):
             for code, count in rejected.items():
                 self._rejected.labels(str(code)).inc(count)
 

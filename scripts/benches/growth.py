@@ -50,6 +50,7 @@ class PrefilledNetwork:
         self._memory_mb = 0
         try:
             self.network.start_all(observer=False, timeout_s=START_S_MAX)
+            self.network.raise_to_latest_level()
             self._load = Loader(self.network)
             self._load.ask("adopt", accounts=accounts)
         except BaseException:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from aiohttp import web
+from aiohttp import hdrs, web
 from aiohttp.http_exceptions import LineTooLong
 
 from tallystick.network.wire.reason_codes import RejectReason
@@ -121,11 +121,12 @@ def _is_open(connection: Connection) -> bool:
 
 def set_headers(response: web.StreamResponse) -> None:
     """Set the headers common to all responses."""
-    response.headers["Server"] = "tallystick"
-    response.headers.setdefault("Cache-Control", "no-store")
-    response.headers["X-Content-Type-Options"] = "nosniff"
+    headers = response.headers
+    headers[hdrs.SERVER] = "tallystick"
+    headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
+    headers["X-Content-Type-Options"] = "nosniff"
     if request_id := request_ids.current():
-        response.headers[request_ids.HEADER] = request_id
+        headers[request_ids.HEADER] = request_id
 
 
 def _with_headers(response: web.Response) -> web.Response:

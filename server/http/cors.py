@@ -24,7 +24,7 @@ def is_preflight(request: web.Request) -> bool:
     return request.method == hdrs.METH_OPTIONS and asks and request.path.startswith("/v1/")
 
 
-def allow(request: web.Request, response: web.StreamResponse) -> None:
+def allow(request: web.BaseRequest, response: web.StreamResponse) -> None:
     """Add CORS headers to a `/v1/` response. Other routes are excluded, because they may rely on
     network location instead of a token.
     """

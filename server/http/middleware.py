@@ -187,7 +187,7 @@ async def _serve(request: web.Request, handler: Handler) -> web.StreamResponse:
         log.debug("refused", route=name, status=status, seconds=round(seconds, 4))
     if route and route.lasts and status in (429, 503):
         response = _for_event_source(request, response)
-    body = response.body if isinstance(response, web.Response) else None
+    body = getattr(response, "body", None)  # a streamed response has none
     if isinstance(body, bytes) and len(body) > _PIECE_BYTES and request.method != hdrs.METH_HEAD:
         return await _delivered(request, response, body)
     return response
@@ -257,5 +257,10 @@ def _error_response(request: web.Request, error: Exception, voice: ErrorStyle) -
 
 
 async def _set_headers(request: web.Request, response: web.StreamResponse) -> None:
+    add_headers(request, response)
+
+
+def add_headers(request: web.BaseRequest, response: web.StreamResponse) -> None:
+    """Add the headers that every response to this request has."""
     set_headers(response)
     cors.allow(request, response)

@@ -45,7 +45,7 @@ def plain(value: object, depth: int = DEPTH_MAX) -> object:
     redacted.
     """
     if depth and type(value) is dict:  # the checks below are slow, and log lines have many of these
-        return plain_fields(value, depth)
+        return plain_fields(value, depth) if value else {}
     if depth and type(value) is list:
         return [plain(item, depth - 1) for item in value[:ITEMS_MAX]]
     if value is None or isinstance(value, _NUMBERS):
@@ -91,7 +91,9 @@ def plain_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[st
     shown: dict[str, object] = {}
     for key, value in islice(pairs.items(), ITEMS_MAX):
         name, hidden = _field(key if type(key) is str else str(plain(key, 0)))
-        if hidden and not isinstance(value, int):
+        if type(value) is int:
+            shown[name] = value
+        elif hidden and not isinstance(value, int):
             shown[name] = REDACTED
         elif type(value) is str:
             shown[name] = _text(value)

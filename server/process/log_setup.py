@@ -4,10 +4,17 @@ import json
 import logging
 import sys
 import threading
+import time
+from functools import lru_cache
 from types import TracebackType
 from typing import TextIO, cast
 
+import msgspec
 import structlog
+from structlog.contextvars import merge_contextvars
+from structlog.processors import add_log_level, format_exc_info
+from structlog.stdlib import ProcessorFormatter
+from structlog.typing import EventDict, FilteringBoundLogger
 
 from tallystick.server.process.log_redaction import plain_fields
 from tallystick.server.process.log_writer import LogOutput
@@ -24,23 +31,19 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     """
     threshold = logging.getLevelNamesMapping()[level.upper()]
 
-    def named(
-        logger: object, method: str, event: structlog.typing.EventDict
-    ) -> structlog.typing.EventDict:
-        """Add the node name to events from threads that have no logging context."""
-        event.setdefault("node", node)
-        return event
+    def line(logger: object, method: str, event: EventDict) -> str:
+        """Add the context, node, level and time to an event, and return it as redacted JSON."""
+        merge_contextvars(logger, method, event)
+        event.setdefault("node", node)  # threads have no logging context
+        add_log_level(logger, method, event)
+        event["timestamp"] = _timestamp()
+        if "exc_info" in event:
+            event = format_exc_info(logger, method, event)
+        return _rendered(plain_fields(event))
 
-    shared: list[structlog.typing.Processor] = [
-        named,
-        structlog.processors.add_log_level,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
-        structlog.processors.format_exc_info,
-        _redacted,
-    ]
     target: TextIO | LogOutput = stream or LOG
     structlog.configure(
-        processors=[structlog.contextvars.merge_contextvars, *shared, _rendered],
+        processors=[line],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.WriteLoggerFactory(cast(TextIO, target)),
         cache_logger_on_first_use=False,
@@ -48,10 +51,7 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     structlog.contextvars.bind_contextvars(node=node)
     handler = logging.StreamHandler(target)
     handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[structlog.contextvars.merge_contextvars, *shared],
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, _rendered],
-        )
+        ProcessorFormatter(processors=[ProcessorFormatter.remove_processors_meta, line])
     )
     logging.captureWarnings(True)
     root = logging.getLogger()
@@ -86,16 +86,40 @@ def _log_what_nobody_caught() -> None:
     sys.excepthook, threading.excepthook, sys.unraisablehook = ended, ended_thread, not_raised
 
 
-def _redacted(
-    logger: object, method: str, event: structlog.typing.EventDict
-) -> structlog.typing.EventDict:
-    if "_record" not in event:
-        return plain_fields(event)
-    # The standard library's logging passes these two to a later processor.
-    kept = {key: event.pop(key) for key in ("_record", "_from_structlog") if key in event}
-    return plain_fields(event) | kept
+def _timestamp() -> str:
+    """Return the current time in ISO 8601 format, in UTC and with microseconds."""
+    seconds, microseconds = divmod(time.time_ns() // 1_000, 1_000_000)
+    return f"{_whole_second(seconds)}.{microseconds:06}Z"
 
 
-def _rendered(logger: object, method: str, event: structlog.typing.EventDict) -> str:
-    """Return a redacted event as JSON. Its values are plain, so the default encoder suffices."""
-    return json.dumps(event)
+@lru_cache(maxsize=1)
+def _whole_second(seconds: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
+
+
+def _rendered(fields: dict[str, object]) -> str:
+    """Return plain fields as one line of ASCII JSON, with a space after each separator."""
+    try:
+        return msgspec.json.format(msgspec.json.encode(fields), indent=0).decode("ascii")
+    except (TypeError, UnicodeError):
+        return json.dumps(fields)  # slower, but it escapes non-ASCII text and accepts subclasses
+
+
+class CachedLogger:
+    """A logger for events that occur with every request.
+
+    `structlog.get_logger` rebuilds its logger for every line, so that a new log level takes effect.
+    This class rebuilds it only when the configuration has changed.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._lazy = structlog.get_logger(name)
+        self._config = structlog.get_config()
+        self._bound: FilteringBoundLogger = self._lazy.bind()
+
+    def current(self) -> FilteringBoundLogger:
+        """Return the logger for the current configuration."""
+        config = structlog.get_config()
+        if config != self._config or config["processors"] is not self._config["processors"]:
+            self._config, self._bound = config, self._lazy.bind()
+        return self._bound

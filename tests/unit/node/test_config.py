@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tallystick.node import verifier_defaults
 from tallystick.node.config import (
     PEERS_MAX,
     NodeConfig,
@@ -70,12 +71,33 @@ def test_the_settings_reference_lists_every_setting() -> None:
     assert missing == {"source", "storage", "peers"}  # the file's own path and two TOML tables
 
 
+@pytest.mark.parametrize(
+    ("cores", "text", "expected"),
+    [
+        (2, "", ("inline", 1)),
+        (3, "", ("inline", 1)),
+        (4, "", ("processes", 2)),
+        (64, "", ("processes", 3)),
+        (8, "verifier_count = 6", ("processes", 6)),
+        (8, 'verifiers = "inline"', ("inline", 1)),
+        (8, 'verifiers = "threads"', ("threads", 1)),
+        (2, 'verifiers = "processes"', ("processes", 1)),
+    ],
+)
+def test_workers_are_chosen_on_four_cores_unless_the_file_sets_verifiers(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, cores: int, text: str, expected: tuple[str, int]
+) -> None:
+    monkeypatch.setattr(verifier_defaults, "usable_cores", lambda: cores)
+    config = load(folder, MEMBER + text)
+    assert (config.verifiers, config.verifier_count) == expected
+    assert {each.name: each.default for each in fields(NodeConfig)}["verifiers"] == "inline"
+
+
 def test_a_small_file_is_enough_and_paths_are_relative_to_it(folder: Path) -> None:
     config = good(folder)
     assert config.data == folder / "data"
     assert config.peers[0].certificate == folder / "peer.crt"
     assert config.api_host == "127.0.0.1"
-    assert config.verifiers == "inline"
     assert config.source == folder / "node.toml"
 
 
