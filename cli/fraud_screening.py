@@ -183,6 +183,33 @@ def check(
     raise typer.Exit(EXIT_HIT if matches else 0)
 
 
+@screening_app.command("payments")
+def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """List the payments that had a hit, and whether to review, release or seize each amount."""
+    from tallystick.network.wire.money import decimals_of, format_amount
+    from tallystick.services.books.store.screening_hits import stopped_payments
+
+    async def read(books: "Books", number: int, _: "FraudConfig") -> list[dict[str, str]]:
+        exponents = {each.code: each.exponent for each in books.genesis.assets}
+        return [
+            {
+                "step": step,
+                "amount": format_amount(
+                    it.amount_minor, exponents.get(it.asset, decimals_of(it.asset))
+                ),
+                "asset": it.asset,
+                "account": it.payer.hex(),
+                "reference": it.digest.hex(),
+            }
+            for it, step in await books.database.read(stopped_payments, number)
+        ]
+
+    found = _run(config, bank, as_json, read)
+    line = "{step:8}{amount} {asset} on account {account}, reference {reference}"
+    lines = [line.format_map(each) for each in found] or ["No payment has had a hit."]
+    print_result(as_json, {"payments": found}, *lines)
+
+
 @screening_app.command("evaluate")
 def evaluate(
     pairs: Annotated[

@@ -16,3 +16,7 @@ class Question(Struct, frozen=True):
     now_ms: Annotated[int, Meta(ge=0, lt=2**53)]
     """The node's clock: a ledger without payments has no newer time than its last block."""
     payments: list[bytes]
+    assess: bool = False
+    """Whether to attest a complete assessment (`Subject.ASSESSMENT`) of every kind of payment,
+    instead of only the score of a `Payment`. A node sets it from protocol level 4.
+    """

@@ -1,23 +1,29 @@
-"""Signs fraud scores as `Attest` transactions, which the payer's node submits before the payment.
+"""Signs the fraud service's results as `Attest` transactions, which the payer's node submits before
+the payment.
 
-An attestation contains the payment's digest, the score in basis points and the model's digest, so
-it is not valid for any other payment. Repeated requests for a payment return the same bytes until
-the attestation expires.
+An attestation names the payment by its digest, so it is not valid for any other payment. It holds
+a score, or from protocol level 4 an assessment: the score, whether screening found a hit, and
+whether a monitoring rule holds the payment. It never holds a name, a list entry or a rule. Repeated
+requests for a payment return the same bytes until the attestation expires.
 """
 
-from typing import Final
+from hashlib import sha256
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, TxDigest
-from tallystick.network.wire.transactions import Subject
+from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.services.books.tables import id_end
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
+from tallystick.services.fraud.screening.screener import ScreeningResult
 from tallystick.wallet.core.approvals import Signer, signed_by
 from tallystick.wallet.core.hold_builder import attest
 from tallystick.wallet.core.tx_builder import Terms
@@ -30,15 +36,25 @@ REMEMBERED_MAX: Final = 50_000
 """Maximum number of recent attestations that are cached."""
 
 
+class PaymentResults(NamedTuple):
+    """The results of all checks of one payment. None means that a check was not made."""
+
+    digest: TxDigest
+    payer: bytes
+    scored: ScoredPayment | None
+    screened: ScreeningResult | None
+    is_held: bool | None
+
+
 class _CachedAttestation(Struct, gc=False):
     digest: TxDigest
     raw: bytes
     until_ms: int
-    scored: ScoredPayment
+    scored: ScoredPayment | None
 
 
 class ScoreAttester:
-    """Signs and caches score attestations with the fraud service's account and key."""
+    """Signs and caches attestations with the fraud service's account and key."""
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
         hash_ = genesis_hash(genesis)
@@ -75,17 +91,44 @@ class ScoreAttester:
 
         Its validity starts at the scored payment's time, so the local clock is irrelevant.
         """
-        draft = attest(
+        asked, value = scored.payment, scored.score
+        draft = self._draft(payment, Subject.SCORE, value, scored.model.digest, asked.time_ms)
+        return self._sign(asked.payer, draft, scored)
+
+    def attest_assessment(self, results: PaymentResults, now_ms: int) -> bytes:
+        """Sign a payment's assessment, and return it as an encoded attestation transaction.
+
+        Its basis is the model's digest. If the payment was screened, it is the SHA-256 of that
+        digest followed by the digest of the lists.
+        """
+        scored, screened = results.scored, results.screened
+        value = Assessment(
+            None if scored is None else scored.score,
+            None if screened is None else screened.is_hit,
+            results.is_held,
+        ).value
+        basis = ZERO if scored is None else scored.model.digest
+        if screened is not None:
+            basis = sha256(basis + screened.lists).digest()
+        draft = self._draft(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
+        return self._sign(results.payer, draft, scored)
+
+    def _draft(
+        self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int
+    ) -> Attest:
+        return attest(
             self._terms,
             account=self._account,
             payment=payment,
-            subject=Subject.SCORE,
-            value=scored.score,
-            basis=scored.model.digest,
-            now_ms=scored.payment.time_ms,
+            subject=subject,
+            value=value,
+            basis=basis,
+            now_ms=now_ms,
             valid_for_ms=self.lasts_ms,
         )
+
+    def _sign(self, payer: bytes, draft: Attest, scored: ScoredPayment | None) -> bytes:
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
-        key = scored.payment.payer, id_end(payment)
-        self._said.put(key, _CachedAttestation(payment, raw, draft.valid_until_ms, scored))
+        cached = _CachedAttestation(TxDigest(draft.id), raw, draft.valid_until_ms, scored)
+        self._said.put((payer, id_end(draft.id)), cached)
         return raw

@@ -53,7 +53,7 @@ class FraudHttpServer(HealthServer):
             return web.json_response({"error": why}, status=503)
         try:
             asked = _QUESTION.decode(await request.read())
-            said = await self._answers.scores(asked.payments, asked.now_ms)
+            said = await self._answers.scores(asked.payments, asked.now_ms, asked.assess)
         except (msgspec.DecodeError, Refused) as error:
             return web.json_response({"error": str(error)}, status=400)
         except OperationalError as error:

@@ -1,4 +1,4 @@
-"""Scores payments for nodes before the payments are ordered.
+"""Scores, screens and monitors payments for nodes before the payments are ordered.
 
 A payment's time is the requesting node's time, or the ledger time if that is later. The local wall
 clock is never read. The HTTP endpoint is in `services.fraud.http`.
@@ -6,23 +6,32 @@ clock is never read. The HTTP endpoint is in `services.fraud.http`.
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.transactions import Payment
+from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.tables import id_end
-from tallystick.services.fraud.attestations import ScoreAttester
+from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
-from tallystick.services.fraud.payment_record import NO_LIMIT, ObservedPayment, PaymentResult
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor
+from tallystick.services.fraud.payment_record import (
+    NO_LIMIT,
+    UNSPECIFIED,
+    ObservedPayment,
+    PaymentResult,
+)
 from tallystick.services.fraud.payment_source import Payer, PaymentBatch, payers
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
 
 ANSWER_S: Final = 0.035
 """Time budget for one request, because nodes wait at most 50 ms. Payments not scored by then get no
@@ -33,13 +42,23 @@ SCORING_BATCH_SIZE: Final = 20
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
+_Outgoing: TypeAlias = Transfer | Payment | Instruction
+
 log = structlog.get_logger("fraud")
 
 
 class ScoreRequestHandler:
     """Handles score requests from nodes and returns signed attestations."""
 
-    def __init__(self, books: Books, watch: PaymentScorer, statements: ScoreAttester) -> None:
+    def __init__(
+        self,
+        books: Books,
+        watch: PaymentScorer,
+        statements: ScoreAttester,
+        monitor: RuleMonitor | None = None,
+        screener: Screener | None = None,
+    ) -> None:
+        self._monitor, self._screener = monitor or RuleMonitor(), screener
         self._books, self._watch, self._statements = books, watch, statements
         self._checker = BodyChecker(books.genesis)
         self._ahead = InFlightPayments(watch.memory, statements.lasts_ms)
@@ -62,17 +81,23 @@ class ScoreRequestHandler:
         self._ahead.ordered(payment)
         return self._statements.signed(payment) if payment.went.is_new else None
 
-    async def scores(self, raws: Sequence[bytes], now_ms: int) -> list[bytes]:
-        """Return signed score attestations for as many of these payments as the time budget allows.
+    async def scores(self, raws: Sequence[bytes], now_ms: int, assess: bool = False) -> list[bytes]:
+        """Return signed attestations for as many of these payments as the time budget allows.
 
-        Payments whose payer is not yet in the books database are skipped. So are payments with an
-        invalid signature, which would otherwise affect the scores of the payer's later payments.
+        With `assess`, each is an assessment, and otherwise a score. Payments whose payer is not yet
+        in the books database are skipped. So are payments with an invalid signature, which would
+        otherwise affect the scores of the payer's later payments.
         """
         ends_s = time.monotonic() + ANSWER_S
-        asked = zip(raws, map(TRANSACTION.decode, raws), strict=True)
-        payments = [(raw, each) for raw, each in asked if isinstance(each, Payment)]
+        payments: list[tuple[bytes, _Outgoing]] = [
+            (raw, each)
+            for raw, each in zip(raws, map(TRANSACTION.decode, raws), strict=True)
+            if isinstance(each, Transfer | Payment | Instruction)
+            and (assess or isinstance(each, Payment))
+        ]
         known = self._payers
-        if unknown := {each.account for _, each in payments if each.account not in known}:
+        accounts = {account for _, each in payments for account in _accounts(each, assess)}
+        if unknown := {each for each in accounts if each not in known}:
             known |= await self._books.ask(payers, unknown)
         found: list[bytes] = []
         for at in range(0, len(payments), SCORING_BATCH_SIZE):
@@ -82,34 +107,106 @@ class ScoreRequestHandler:
                 if each.account in known
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
             }
-            found += self._said(genuine, known, now_ms)
+            screened = await self._screen(genuine, known, now_ms, ends_s) if assess else None
+            found += self._attest(genuine, known, now_ms, screened)
             if time.monotonic() > ends_s:
                 break
         return found
 
-    def _said(
-        self, payments: Mapping[TxDigest, Payment], known: Mapping[bytes, Payer], now_ms: int
+    def _ledger_time_ms(self, now_ms: int) -> int:
+        return max(now_ms, self._time_ms, self._watch.memory.time_ms)
+
+    async def _screen(
+        self,
+        payments: Mapping[TxDigest, _Outgoing],
+        known: Mapping[bytes, Payer],
+        now_ms: int,
+        ends_s: float,
+    ) -> Mapping[bytes, ScreeningResult]:
+        """Screen the payments that have no attestation yet."""
+        if self._screener is None:
+            return {}
+        now_ms, new = self._ledger_time_ms(now_ms), []
+        for digest, each in payments.items():
+            if self._statements.said(each.account, digest, now_ms) is None:
+                legs, bank = _own_legs(each), known[each.account].bank
+                asset, others = legs[0].asset, tuple(_accounts(each, True) - {each.account})
+                amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
+                new.append(
+                    PaymentToScreen(
+                        digest, bank, each.account, each.id, others, asset, amount_minor
+                    )
+                )
+        return await self._screener.screen(new, now_ms, ends_s)
+
+    def _attest(
+        self,
+        payments: Mapping[TxDigest, _Outgoing],
+        known: Mapping[bytes, Payer],
+        now_ms: int,
+        screened: Mapping[bytes, ScreeningResult] | None,
     ) -> list[bytes]:
-        memory = self._watch.memory
-        now_ms = max(now_ms, self._time_ms, memory.time_ms)
+        """Score the payments and sign their assessments, or only scores if `screened` is None.
+
+        A payment with several legs gets the highest of their scores, and is held if any leg is.
+        """
+        memory, now_ms = self._watch.memory, self._ledger_time_ms(now_ms)
         self._watch.settings.advance(memory.position)
         found: list[bytes] = []
         digests: list[TxDigest] = []
+        held: set[TxDigest] = set()
         compared: list[tuple[ObservedPayment, Features]] = []
         for digest, each in payments.items():
             if (said := self._statements.said(each.account, digest, now_ms)) is not None:
                 found.append(said)
                 continue
-            bank, tier = known[each.account]
-            asked = ObservedPayment(
-                len(digests), now_ms, each.account, each.creditor, each.asset, each.amount_minor,
-                PaymentResult.WAITS, self._caps.get((each.asset, tier), NO_LIMIT), bank, id_end(digest),
-            )  # fmt: skip
-            asked = self._watch.settings.current.apply(asked)
-            digests.append(digest)  # until it is ordered, its position is this index
-            compared.append((asked, self._ahead.features(asked)))
-        for scored in self._watch.scores(compared):
-            digest = digests[scored.payment.position]
-            found.append(self._statements.say(digest, scored))
-            log.debug("scored", payment=digest.hex(), score=scored.score, after=memory.position)
+            for leg in _own_legs(each):
+                # Until a payment is ordered, its position is its index in `digests`.
+                asked = self._observed(len(digests), digest, leg, known, now_ms)
+                if screened is None:
+                    features = self._ahead.features(asked)
+                else:
+                    features, is_held = self._monitor.assess(asked, self._ahead)
+                    held.update([digest] if is_held else [])
+                compared.append((asked, features))
+            digests.append(digest)
+        ascending = sorted(self._watch.scores(compared), key=lambda each: each.score)
+        scores = {digests[each.payment.position]: each for each in ascending}
+        for digest in digests:
+            payer, scored = payments[digest].account, scores.get(digest)
+            if screened is not None:
+                verdict = digest in held if known[payer].bank in self._monitor.active else None
+                results = PaymentResults(digest, payer, scored, screened.get(digest), verdict)
+                if (scored, results.screened, verdict) != (None, None, None):
+                    found.append(self._statements.attest_assessment(results, now_ms))
+            elif scored is not None:
+                found.append(self._statements.say(digest, scored))
+            if scored is not None:
+                log.debug("scored", payment=digest.hex(), score=scored.score, after=memory.position)
         return found
+
+    def _observed(
+        self, position: int, digest: TxDigest, leg: Leg, known: Mapping[bytes, Payer], now_ms: int
+    ) -> ObservedPayment:
+        bank, tier = known[leg.debtor]
+        payee = known.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
+        asked = ObservedPayment(
+            position, now_ms, leg.debtor, leg.creditor, leg.asset, leg.amount_minor,
+            PaymentResult.WAITS, self._caps.get((leg.asset, tier), NO_LIMIT), bank, id_end(digest),
+            payee_bank=payee.bank, tier=tier, payee_tier=payee.tier,
+        )  # fmt: skip
+        return self._watch.settings.current.apply(asked)
+
+
+def _own_legs(payment: _Outgoing) -> tuple[Leg, ...]:
+    """Return what the sender of a payment pays."""
+    if isinstance(payment, Instruction):
+        return payment.own_legs
+    return (Leg(payment.account, payment.creditor, payment.asset, payment.amount_minor),)
+
+
+def _accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:
+    """Return the payer's account, and optionally those of all other parties."""
+    legs = payment.legs if isinstance(payment, Instruction) else _own_legs(payment)
+    others = (account for leg in legs for account in (leg.debtor, leg.creditor))
+    return {payment.account, *others} if with_counterparties else {payment.account}

@@ -124,7 +124,7 @@ async def _resume(
     answers = None
     if signer is not None:
         statements = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
-        answers = ScoreRequestHandler(books, watch, statements)
+        answers = ScoreRequestHandler(books, watch, statements, monitor, screener)
     stream = ScoringStream(books, watch, results, answers, monitor=monitor)
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
     use_approved(config, approvals, stream)

@@ -26,6 +26,7 @@ from tallystick.network.wire.transactions import (
     Subject,
     TwoAbove,
 )
+from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.wallet.core.tx_builder import Terms, check_account, envelope_of, validated
 from tallystick.wallet.errors import own_errors
 
@@ -34,6 +35,10 @@ CLOCK_MS: Final = 60_000
 wallet's.
 """
 
+_VALUE_MAX: Final = {
+    Subject.SCORE: SCORE_MAX,
+    Subject.ASSESSMENT: Assessment(SCORE_MAX, True, True).value,
+}
 _ZERO: Final = re.compile(r"0+(\.0+)?")
 
 
@@ -168,7 +173,7 @@ def attest(
 
     By default it stays valid for as long as a payment can be held.
     """
-    most = SCORE_MAX if subject == Subject.SCORE else 1
+    most = _VALUE_MAX.get(subject, 1)
     if not 0 <= value <= most:
         raise Refused(
             RejectReason.BAD_FIELD, f"{subject.name} must be between 0 and {most}, not {value}"

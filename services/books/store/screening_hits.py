@@ -20,6 +20,7 @@ from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 HitState = Literal["open", "cleared", "confirmed"]
+NextStep = Literal["review", "release", "seize"]
 ID_BYTES: Final = 16
 
 
@@ -186,10 +187,27 @@ def blocked_payments(connection: Connection, hit: bytes) -> list[BlockedPayment]
     return [BlockedPayment(*row) for row in connection.execute(rows)]
 
 
-def states_for_payment(connection: Connection, bank: int, digest: bytes) -> set[str]:
-    """Return the states of all hits that stopped a payment."""
-    joined = select(HITS.c.state).join(BLOCKED, BLOCKED.c.hit == HITS.c.id)
-    return set(connection.scalars(joined.where(BLOCKED.c.digest == digest, HITS.c.bank == bank)))
+def stopped_payments(connection: Connection, bank: int) -> list[tuple[BlockedPayment, NextStep]]:
+    """Return a bank's payments with an attested hit, oldest first, each with the next step.
+
+    A payment can have several hits. One confirmed hit is a reason to seize its amount, but all of
+    them must be cleared to release it.
+    """
+    columns = (BLOCKED.c[name] for name in BlockedPayment._fields)
+    rows = connection.execute(
+        select(HITS.c.state, *columns)
+        .join(HITS, BLOCKED.c.hit == HITS.c.id)
+        .where(HITS.c.bank == bank)
+        .order_by(BLOCKED.c.attested_ms, BLOCKED.c.digest)
+    )
+    found: dict[bytes, tuple[BlockedPayment, set[str]]] = {}
+    for state, *fields in rows:
+        payment = BlockedPayment(*fields)
+        found.setdefault(payment.digest, (payment, set()))[1].add(state)
+    return [
+        (payment, "seize" if "confirmed" in states else "review" if "open" in states else "release")
+        for payment, states in found.values()
+    ]
 
 
 def _decide(connection: Connection, bank: int, hit: str, state: HitState, now_ms: int) -> None:

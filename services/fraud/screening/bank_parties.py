@@ -32,7 +32,8 @@ class PaymentToScreen(NamedTuple):
     """The payer's bank."""
     payer: bytes
     id: bytes
-    payee: bytes
+    counterparties: tuple[bytes, ...]
+    """The accounts of all other parties."""
     asset: str
     amount_minor: int
 
@@ -49,7 +50,7 @@ def parties_of_payments(
     connection = look.connection
     keys = [outgoing_key(each.payer, each.id) for each in payments]
     named = {each.key: each.parties for each in requests_with_keys(connection, vault, keys)}
-    accounts = {account for each in payments for account in (each.payer, each.payee)}
+    accounts = {account for each in payments for account in (each.payer, *each.counterparties)}
     accounts -= {account for account, it in _accounts(look, accounts).items() if it.is_root}
     marks = {party.mark for some in named.values() for party in some if party.mark}
     found = payee_directory.find(connection, vault, bank, {*marks, *map(account_mark, accounts)})
@@ -62,7 +63,10 @@ def parties_of_payments(
     results = []
     for key, payment in zip(keys, payments, strict=True):
         own = named.get(key, ())
-        sought = account_mark(payment.payer), account_mark(payment.payee), *(it.mark for it in own)
+        sought = (
+            *map(account_mark, (payment.payer, *payment.counterparties)),
+            *(it.mark for it in own),
+        )
         results.append(list(dict.fromkeys([*(it for m in sought for it in by_mark[m]), *own])))
     return results
 

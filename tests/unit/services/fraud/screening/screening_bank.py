@@ -56,7 +56,9 @@ class ScreeningBank:
 
     async def is_hit(self, payer: Holder, payee: Holder, id_: bytes = bytes(32)) -> bool | None:
         """Screen a payment, and return None if it has no result."""
-        payment = PaymentToScreen(urandom(32), ALDER, payer.account, id_, payee.account, "USD", 500)
+        payment = PaymentToScreen(
+            urandom(32), ALDER, payer.account, id_, (payee.account,), "USD", 500
+        )
         found = await self.screener.screen([payment], self.town.now_ms, math.inf)
         return found[payment.digest].is_hit if found else None
 
