@@ -134,6 +134,34 @@ async def test_a_hit_blocks_the_amount_until_it_is_cleared_and_released(it):
     assert outcome.status == Status.SETTLED
 
 
+async def test_a_bank_can_release_a_hit_on_its_root_account(it):
+    town, root = it.town, it.town.root(ALDER)
+    rows = (LimitRow(SCREENING.number, 0, False, 0, REJECT),)
+    unchanged = dict.fromkeys(("limits", "tiers", "assets", "roles"), ())
+    limit_sets = (LimitSet("USD", 3, NO_ACCOUNT, rows, ZERO),)
+    town.seal(
+        town.issues(root, 10_00),
+        signed(town, ChangePolicy, root, for_bank=True, limit_sets=limit_sets, **unchanged),
+    )
+    assert (await it.submit(town.pays(root, it.listed, 10_00)))[1].status == Status.REJECTED
+    assert (await it.submit(town.pays(root, it.other, town.balance(root))))[
+        1
+    ].status == Status.REJECTED
+    ((blocked, _),) = await it.bank.database.read(stopped_payments, ALDER)
+    target = {
+        "holder": root.account,
+        "whole_customer": False,
+        "by_authority": False,
+        "reference": blocked.digest,
+    }
+    freeze = signed(town, Restrict, root, add=int(RestrictionFlag.NO_DEBITS), lift=0, **target)
+    release = signed(town, Restrict, root, add=0, lift=int(RestrictionFlag.BLOCK_AMOUNT), **target)
+    assert [each.status for each in town.seal(freeze, release)] == [Status.REJECTED, Status.SETTLED]
+    assert (await it.submit(town.pays(root, it.other, town.balance(root))))[
+        1
+    ].status == Status.SETTLED
+
+
 async def test_a_monitoring_rule_holds_a_payment(it):
     rules = parsed(rule_file("amount > 10", fields='asset = "USD"\naction = "hold"', bank=ALDER))
     it.monitor.active = {ALDER: rules}

@@ -1,0 +1,188 @@
+"""The contracts that restrict accounts and customers, and that seize restricted money.
+
+A bank's reviewers restrict its own accounts. The freeze authority restricts any account, and only
+it can lift its orders. `tallystick.contracts.clearance` applies restrictions to payments.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import outcomes
+from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile
+from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.outcomes import Decision, rejected
+from tallystick.contracts.reviewers import may_decide, may_manage
+from tallystick.contracts.roles import holder_of
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.control_records import Restriction
+from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Restrict, Seize
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+
+_BLOCK: Final = int(RestrictionFlag.BLOCK_AMOUNT)
+_UNRESTRICTED: Final = Restriction(False, ZERO, 0, "", 0, 0, b"")
+
+
+def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
+    """Add flags to a restriction or lift them.
+
+    Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
+    UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
+    """
+    holder = _target(working, wish, sender)
+    if isinstance(holder, Decision):
+        return holder
+    state = working.controls.of_account(wish.holder)
+    if wish.whole_customer:
+        if not state.customer:
+            return rejected(RejectReason.NO_CUSTOMER)
+        state = working.controls.of_customer(holder.participant, state.customer)
+    if wish.asset and working.assets[wish.asset] is None:
+        return outcomes.UNKNOWN_ASSET
+    before = state.restriction(wish.by_authority, wish.reference)
+    if not (wish.add or (before is not None and before.flags & wish.lift)):
+        return rejected(RejectReason.NO_RESTRICTION)
+    # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
+    if before is None and wish.reference != ZERO and not state.has_room(wish.by_authority):
+        return rejected(RejectReason.TOO_MANY_RESTRICTIONS)
+    after = before or replace(
+        _UNRESTRICTED, by_authority=wish.by_authority, reference=wish.reference
+    )
+    if (wish.add | wish.lift) & _BLOCK:
+        after = replace(after, asset=wish.asset, amount_minor=wish.amount_minor)
+    flags = (after.flags | wish.add) & ~wish.lift
+    state.put_restriction(replace(after, flags=flags, height=working.height, account=wish.account))
+    working.controls.invalidate()
+    return outcomes.SETTLED
+
+
+def _target(working: WorkingSet, wish: Restrict | Seize, sender: Account) -> Account | Decision:
+    """Return the account to restrict or debit, or the rejection if the sender may not do so."""
+    holder = working.accounts[wish.holder]
+    if wish.by_authority:
+        if wish.account != holder_of(working, FREEZE_AUTHORITY):
+            return outcomes.NOT_PERMITTED
+        return holder or rejected(RejectReason.UNKNOWN_HOLDER)
+    # A root account is never restricted by its own bank, but it must be able to resolve the
+    # screening hits on its payments, such as those of the ISO 20022 gateway.
+    adds = isinstance(wish, Restrict) and wish.add
+    if holder is None or (holder.serial == ROOT_SERIAL and adds):
+        return outcomes.NOT_PERMITTED
+    permitted = may_manage(working, wish.account, sender, wish.holder)
+    return holder if permitted else outcomes.NOT_PERMITTED
+
+
+def block_screening_hit(
+    working: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
+) -> None:
+    """Block the amount of a payment with a screening hit, as far as `free_minor` covers it.
+
+    Attempts to pay one payee share one restriction, which blocks the largest of their amounts. If
+    the account has no room for another restriction, all of its debits are stopped.
+    """
+    state, place = profile.own, (attempt.counterparty, profile.asset)
+    earlier = next((r for r in state.restrictions if (r.creditor, r.asset) == place), None)
+    blocked_minor = 0 if earlier is None else earlier.amount_minor
+    amount_minor = min(attempt.amount_minor, blocked_minor + free_minor)
+    if amount_minor <= blocked_minor:
+        return
+    if earlier is not None:
+        hit = replace(earlier, amount_minor=amount_minor)
+    elif state.has_room(False) and state.restriction(False, attempt.digest) is None:
+        hit = Restriction(
+            False, attempt.digest, _BLOCK, profile.asset, amount_minor, 0, b"", attempt.counterparty
+        )
+    else:
+        plain = state.restriction(False, ZERO) or _UNRESTRICTED
+        hit = replace(plain, flags=plain.flags | int(RestrictionFlag.NO_DEBITS))
+    state.put_restriction(replace(hit, height=working.height))
+    working.controls.invalidate()
+
+
+def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
+    """Move restricted money to another account. No limit applies, and nothing is counted.
+
+    Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, ENDORSEMENT_MISSING,
+    UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, NO_RESTRICTION, INSUFFICIENT_FUNDS,
+    NOT_A_BLOCKED_ACCOUNT and UNDER_ORDER.
+    """
+    holder = _target(working, wish, sender)
+    if isinstance(holder, Decision):
+        return holder
+    if not _has_two_signers(working, wish, sender):
+        return rejected(RejectReason.ENDORSEMENT_MISSING)
+    asset, creditor = wish.asset, working.accounts[wish.creditor]
+    if working.assets[asset] is None:
+        return outcomes.UNKNOWN_ASSET
+    if creditor is None or creditor is holder:
+        return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
+    profile = working.controls.full_profile(wish.holder, asset)
+    grounds = _grounds(profile, wish)
+    if grounds is None:
+        return rejected(RejectReason.NO_RESTRICTION)
+    spare_minor = holder.balance(asset) - wish.amount_minor
+    if spare_minor < 0:
+        return rejected(RejectReason.INSUFFICIENT_FUNDS)
+    fault = None if wish.by_authority else _bank_fault(working, wish, profile, spare_minor)
+    if fault is not None:
+        return rejected(fault)
+    _reduce_block(working, wish, *grounds)
+    holder.set_balance(asset, spare_minor)
+    # The hourly totals leave this debit out, so statements prove it with these counters.
+    holder.began += 1
+    holder.ended += 1
+    creditor.set_balance(asset, creditor.balance(asset) + wish.amount_minor)
+    working.changed[wish.holder], working.changed[wish.creditor] = holder, creditor
+    return outcomes.SETTLED
+
+
+def _has_two_signers(working: WorkingSet, wish: Seize, sender: Account) -> bool:
+    if len(wish.witnesses) >= 2:
+        return True
+    second = working.accounts[wish.cosigner]
+    if second is None or second.participant != sender.participant:
+        return False
+    return may_decide(working, wish.cosigner, second) and is_endorsed(working, wish, wish.cosigner)
+
+
+def _grounds(profile: Profile, wish: Seize) -> tuple[ControlState, Restriction] | None:
+    """Return the restriction that covers a seizure, and the controls that contain it."""
+    for state in filter(None, (profile.own, profile.customer)):
+        found = state.restriction(wish.by_authority, wish.reference)
+        if found is not None:
+            covers = found.asset == wish.asset and found.amount_minor >= wish.amount_minor
+            if covers or found.flags & STOPS_DEBITS:
+                return state, found
+    return None
+
+
+def _bank_fault(
+    working: WorkingSet, wish: Seize, profile: Profile, spare_minor: int
+) -> RejectReason | None:
+    target = working.controls.profiles[wish.creditor, wish.asset]
+    if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
+        return RejectReason.NOT_A_BLOCKED_ACCOUNT
+    states = filter(None, (profile.own, profile.customer))
+    orders = [each for state in states for each in state.restrictions if each.by_authority]
+    ordered_minor = sum(each.amount_minor for each in orders if each.asset == wish.asset)
+    if spare_minor < ordered_minor or any(each.flags & STOPS_DEBITS for each in orders):
+        return RejectReason.UNDER_ORDER
+    return None
+
+
+def _reduce_block(
+    working: WorkingSet, wish: Seize, state: ControlState, found: Restriction
+) -> None:
+    if found.asset != wish.asset:
+        return
+    left = replace(found, amount_minor=found.amount_minor - wish.amount_minor)
+    if left.amount_minor <= 0:
+        left = replace(found, flags=found.flags & ~_BLOCK, asset="", amount_minor=0)
+    state.put_restriction(left)
+    working.controls.invalidate()
