@@ -8,6 +8,7 @@ the node halted, and the operator must read its diagnosis before restarting it.
 from tallystick.cli.alert_commands import write_alarms
 from tallystick.cli.books import books_app
 from tallystick.cli.bootstrap.commands import network_app
+from tallystick.cli.cases import cases_app
 from tallystick.cli.checkpoints import show_checkpoint
 from tallystick.cli.doctor.commands import doctor
 from tallystick.cli.edge.commands import edge_app
@@ -49,6 +50,7 @@ fraud_app.add_typer(monitoring_app, name="rules")
 
 __all__ = [
     "books_app",
+    "cases_app",
     "doctor",
     "edge_app",
     "fraud_app",

@@ -85,6 +85,7 @@ def _mount_node() -> None:
     operator_cli.network_app.add_typer(operator_cli.edge_app, name="edge")
     operator_cli.network_app.command("alarms")(operator_cli.write_alarms)
     app.add_typer(operator_cli.books_app, name="books")
+    app.add_typer(operator_cli.cases_app, name="cases")
     app.add_typer(operator_cli.fraud_app, name="fraud")
     app.add_typer(operator_cli.ledger_app, name="ledger")
     app.add_typer(operator_cli.network_app, name="network")

@@ -4,13 +4,15 @@ pages.
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.background_tasks import in_background
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
@@ -30,10 +32,11 @@ from tallystick.server.ratelimit.settings import limits_of
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.app import AGAIN, HANDLERS, VOICE, make_books_app
 from tallystick.services.books.api.block_waiters import BlockWatcher
-from tallystick.services.books.api.dependencies import BooksDependencies
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
 from tallystick.services.books.cache.factory import open_query_cache
+from tallystick.services.books.cases.filing import run_filing
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database, write_when_reachable
@@ -131,6 +134,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
     )
     routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **ethereum_handlers(parts)}
     app = make_books_app(parts, front, routes, handlers)
+    app.cleanup_ctx.append(_file_alerts)
     watch_expiring(app, registry, lambda: expiring_of_books(config))
     sign_in = TokenSignIn(credentials.tokens, viewer_of)
     tokens, issuers = credentials.tokens, None
@@ -140,6 +144,14 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
     add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
     server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
+
+
+async def _file_alerts(app: web.Application) -> AsyncIterator[None]:
+    """File new alerts in cases for the lifetime of the application."""
+    filing = in_background(run_filing(app[BOOKS].books), "case filing")
+    yield
+    filing.cancel()
+    await asyncio.wait([filing])
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.api.app import HANDLERS, make_books_app
 from tallystick.services.books.api.routes import ROUTES
 from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.database import open_database
 from tallystick.services.books.ethereum import server as web3
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
@@ -107,12 +108,14 @@ def _beside_books(folder: Path, stack: ExitStack) -> dict[str, Server]:
     story = noticed_town()
     stage = stack.enter_context(BooksStage(folder / "books", story.town))
     stage.run(stage.database.write(story.write_notices))
+    stage.run(file_alerts(stage.books, story.town.now_ms))
     values = {
         "id": story.outcomes["abroad"].id.hex(),
         "place": str(story.place("abroad")),
         "digest": story.outcomes["waits"].digest.hex(),
         "commitment": "00" * 32,
         "number": "1",
+        "table": "alerts",
         "payee": "00" * 16,
         "name": "books.css",
         "uetr": "00000000-0000-4000-8000-000000000000",

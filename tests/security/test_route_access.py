@@ -85,6 +85,8 @@ NETWORK = SUBMITTERS | INSTITUTIONS | {"operate"}
 """Callers that may read what the whole network shares."""
 MONITORS = SUPERVISORS | {"read:metrics"}
 JUDGES = {"bank", "officer", "supervisor"}
+OWN_OFFICERS = {"bank", "officer"}
+OFFICERS = OWN_OFFICERS | {"other bank"}
 
 Row = dict[str, int]
 
@@ -102,6 +104,7 @@ def rows(row: Row, *routes: str) -> dict[str, Row]:
 HEALTH = rows(allow(EVERYONE), "GET /healthz", "GET /readyz")
 COMMON = HEALTH | {"GET /openapi.json": allow(EVERYONE), "GET /metrics": allow(MONITORS)}
 HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(STRANGERS, 404)
+OWN_CASE = allow(OWN_OFFICERS) | allow({"other bank"}, 404)
 
 LEDGER_READS = {
     **rows(
@@ -192,6 +195,15 @@ BOOKS_API = {
     "GET /v1/notices": allow(INSTITUTIONS),
     "GET /v1/notices/{place}": allow(OWN_BANK | SUPERVISORS) | allow({"other bank"}, 404),
     "PUT /v1/notices/{place}/verdict": allow(JUDGES) | allow({"other bank"}, 404),
+    **rows(allow(OFFICERS), "GET /v1/cases", "GET /v1/case-exports/{table}"),
+    "POST /v1/cases": allow(OWN_OFFICERS),
+    **rows(
+        OWN_CASE,
+        "GET /v1/cases/{number}",
+        "GET /v1/cases/{number}/export",
+        "POST /v1/cases/{number}/history",
+    ),
+    **rows(allow(OFFICERS | JUDGES), "GET /v1/access-log", "GET /v1/access-log/verification"),
 }
 
 NOT_FOUND_FOR_OTHERS = allow(AUTHENTICATED, 404) | allow(OWNERS)
@@ -255,6 +267,11 @@ PAGES = {
         "POST /waiting/{digest}",
         "POST /waiting/{digest}/send",
     ),
+    **rows(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
+    "POST /cases": allow(OFFICERS, 400),
+    **rows(OWN_CASE, "GET /cases/{number}", "GET /cases/{number}/export"),
+    "POST /cases/{number}": OWN_CASE | allow(OWN_OFFICERS, 400),
+    "GET /access-log": allow(OFFICERS | JUDGES),
     "POST /pay/request": allow(SUBMITTERS),
     "GET /sign-in": allow(EVERYONE) | allow(AUTHENTICATED, 303),
     "POST /sign-in": allow(EVERYONE, 400) | allow(AUTHENTICATED, 303),
@@ -306,6 +323,8 @@ BODIES = {
     "POST /v1/payments/{account}/{id}/notes": '{"text": "checked"}',
     "POST /v1/payees/find": '{"texts": ["Acme"]}',
     "PUT /v1/notices/{place}/verdict": '{"is_fraud": true}',
+    "POST /v1/cases": '{"account": "$account", "reason": "checked"}',
+    "POST /v1/cases/{number}/history": '{"action": "note", "text": "checked"}',
     "POST /v1/ethereum": RPC,
     "POST /": RPC,
     "POST /{token}": RPC,

@@ -13,7 +13,10 @@ from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
 from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
 from tallystick.server.http.route import Route
+from tallystick.services.books.access_recorder import AccessRecorder
 from tallystick.services.books.api import (
+    access_log,
+    cases,
     event_streams,
     fraud_alerts,
     governance_changes,
@@ -64,6 +67,8 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
         **user_data.USER_DATA_HANDLERS,
         **fraud_alerts.FRAUD_ALERT_HANDLERS,
         **payees.PAYEES_HANDLERS,
+        **cases.CASE_HANDLERS,
+        **access_log.ACCESS_LOG_HANDLERS,
     }
 )
 
@@ -93,7 +98,8 @@ def make_books_app(
     """Create the aiohttp application that serves `routes`. Web pages can be added to it before it
     starts.
     """
-    app = make_application(front, routes, handlers)
+    app = make_application(front, routes, access_log.with_logged_views(handlers))
+    app[access_log.RECORDER] = AccessRecorder(parts.books)
     app[BOOKS] = parts
     app[GAUGES] = BooksGauges(parts.registry)
     watch_disk(parts.registry, parts.books.database)

@@ -14,6 +14,8 @@ from tallystick.server.http.openapi import REQUEST_ID, ApiDescription
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 from tallystick.services.books.api import schemas
+from tallystick.services.books.api.access_log import ACCESS_LOG_ROUTES
+from tallystick.services.books.api.cases import CASE_ROUTES
 from tallystick.services.books.api.fraud_alerts import FRAUD_ALERT_ROUTES
 from tallystick.services.books.api.payees import PAYEES_ROUTES
 from tallystick.services.books.api.payment_requests import REQUESTS_ROUTES
@@ -337,6 +339,8 @@ ROUTES: tuple[Route, ...] = (
     *PAYEES_ROUTES,
     *REQUESTS_ROUTES,
     *RETURNS_ROUTES,
+    *CASE_ROUTES,
+    *ACCESS_LOG_ROUTES,
 )
 
 _PLACE = "^[0-9]{1,13}-[0-9]{1,7}$"
@@ -352,6 +356,7 @@ _PATH: Final[Mapping[str, str]] = {
     "place": _PLACE,
     "number": "^[0-9]{1,9}$",
     "payee": _PAYEE,
+    "table": "^(alerts|decisions)$",
 }
 _QUERY: Final[Mapping[str, str]] = {
     MIN_HEIGHT: _NUMBER,
@@ -384,6 +389,14 @@ _QUERY: Final[Mapping[str, str]] = {
     "status": "^(settled|rejected|expired|queued|held)$",
     "reason": "^[A-Z_]{1,40}$",
     "id": "^.{1,200}$",
+    "state": "^(open|overdue|closed|all)$",
+    "source": "^(model|rule|sanctions)$",
+    "outcome": "^(not_suspicious|monitor|fraud|reported)$",
+    "owner": "^.{1,160}$",
+    "user": "^.{1,160}$",
+    "action": "^(sign_in|view|export|change|decision|erasure)$",
+    "cursor": "^[0-9]{1,15}(-[0-9]{1,15})?$",
+    "head": "^[0-9]{1,15}:[0-9a-fA-F]{64}$",
 }
 
 ABOUT: Final = ApiDescription(

@@ -7,6 +7,7 @@ from typing import Final
 
 from tallystick.services.books.store.alerts import AlertDetails, AlertSide, AlertSource
 from tallystick.services.books.store.cases import EventKind
+from tallystick.services.books.store.screening_hits import HitState
 from tallystick.services.books.view_models import AsOf, Asset, Balance, KnownPayment, Party
 
 
@@ -105,8 +106,8 @@ class AlertView:
     """None if there is no payment, or the bank may not see it, or it has not been ordered."""
     ended: KnownPayment | None
     """The final outcome, if the payment was held and the hold has ended."""
-    hit_decision: EventKind | None
-    """The latest decision on a sanctions hit."""
+    hit_state: HitState | None
+    """The state of its sanctions hit, which several alerts may share."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ include it.
 
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -42,12 +42,12 @@ from tallystick.services.books.store.alerts import (
 )
 from tallystick.services.books.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.store.cases import (
-    HIT_DECISIONS,
     CaseKey,
     EventKind,
     salted_texts,
     text_in,
 )
+from tallystick.services.books.store.screening_hits import HitState, hits
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import Party
 from tallystick.services.personal_data.authors import pseudonym, reveal
@@ -134,7 +134,7 @@ def case_file(look: ReadSnapshot, officer: Officer, number: int) -> CaseFile:
     rows = connection.execute(own_alerts.where(ALERTS.c.case_number == number)).all()
     alerts = sorted(
         alert_views(look, officer, rows),
-        key=lambda each: (not each.details.hit or bool(each.hit_decision), -each.raised_ms),
+        key=lambda each: (each.hit_state != "open", -each.raised_ms),
     )
     accounts = [each.account for each in alerts if each.account is not None]
     if case.account is not None:
@@ -210,7 +210,9 @@ def alert_views(
         at: of.waited.ended.position for at, of in found.items() if of.waited and of.waited.ended
     }
     ended = payments_at(look, officer.viewer, set(ends.values()))
-    decisions = hit_decisions(look.connection, officer.bank, {row.case_number for row in rows})
+    vault = present(look.vault, "cases require the vault")
+    explained = [each or _ERASED for each in details_of(vault, rows)]
+    states = hit_states(look.connection, vault, officer.bank, explained)
     return tuple(
         AlertView(
             id=alert_id(row.key),
@@ -220,25 +222,21 @@ def alert_views(
             raised_ms=row.raised_ms,
             account=row.account,
             side=None if row.side is None else AlertSide(row.side),
-            details=details or _ERASED,
+            details=details,
             payment=None if at is None else found.get(at),
             ended=None if at is None else ended.get(ends.get(at, -1)),
-            hit_decision=decisions.get(alert_id(row.key)),
+            hit_state=states.get(details.hit),
         )
-        for row, at, details in zip(rows, positions, details_of(look.vault, rows), strict=True)
+        for row, at, details in zip(rows, positions, explained, strict=True)
     )
 
 
-def hit_decisions(connection: Connection, bank: int, cases: set[int]) -> dict[str, EventKind]:
-    """Return the latest decision on each sanctions hit in these cases, by alert id."""
-    events = CASE_EVENTS.c
-    rows = connection.execute(
-        select(events.alert, events.kind)
-        .where(events.bank == bank, events.case_number.in_(list(cases)))
-        .where(events.kind.in_([kind.value for kind in HIT_DECISIONS]))
-        .order_by(events.number)
-    )
-    return {alert: EventKind(kind) for alert, kind in rows}
+def hit_states(
+    connection: Connection, vault: Vault, bank: int, alerts: Iterable[AlertDetails]
+) -> dict[str, HitState]:
+    """Return the state of these alerts' sanctions hits by hit id, omitting erased hits."""
+    ids = {bytes.fromhex(each.hit) for each in alerts if each.hit}
+    return {hit.id.hex(): hit.state for hit in hits(connection, vault, bank, ids)}
 
 
 def select_events() -> Select[Any]:

@@ -28,6 +28,7 @@ from tallystick.services.books.queries.fraud_alerts import fraud_alert_for
 from tallystick.services.books.queries.holds import case_of
 from tallystick.services.books.queries.payee_names import for_people
 from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.view_models import AsOf, Case
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.browser_signatures import (
@@ -141,6 +142,10 @@ async def send(visit: PageRequest) -> web.StreamResponse:
         return await _render_case(visit, "The signed decision is for a different payment.", 400)
     known = await visit.ask(_load_case, _digest(visit)) if said.get("fraud") else None
     fraud = "" if known is None else _disposition_from_form(visit, said, known)
+    subject = f"submitted a decision on held payment {draft.payment.hex()}"
+    await visit.pages.recorder.try_record(
+        visit.viewer, AccessAction.DECISION, subject, visit.now_ms
+    )
     status, fault, height = await _submit_decision(visit, signed)
     if known is not None and fraud and status != _REJECTED:
         try:

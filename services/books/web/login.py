@@ -7,6 +7,7 @@ from aiohttp import BodyPartReader, hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
+from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.web.request_context import SHARED, WebDependencies
 from tallystick.services.books.web.sessions import (
     FORM,
@@ -48,7 +49,7 @@ async def sign_in(request: web.Request) -> web.Response:
         if pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
             identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
             response = web.Response(status=303, headers={hdrs.LOCATION: next_})
-            begin_session(response, pages, identity)
+            await begin_session(response, pages, identity)
             return response
     except Refused as refused:
         fault = refused.detail
@@ -79,12 +80,14 @@ def sign_in_form(
     )
 
 
-def begin_session(response: web.Response, pages: WebDependencies, identity: Identity) -> int:
-    """Set the session cookie, which expires with the user's token. Return its length in
-    characters.
+async def begin_session(response: web.Response, pages: WebDependencies, identity: Identity) -> int:
+    """Log the sign-in and set the session cookie, which expires with the user's token. Return the
+    cookie's length in characters.
     """
     lasts_s = max(1, (identity.ends_ms - pages.now_ms()) // 1000)
     text = pages.sessions.sealed(identity)
+    method = identity.issuer or "access token"
+    await pages.recorder.try_record(identity.viewer, AccessAction.SIGN_IN, method, pages.now_ms())
     set_session(response, text, lasts_s)
     return len(text)
 

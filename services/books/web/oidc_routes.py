@@ -58,7 +58,7 @@ async def oidc_callback(request: web.Request) -> web.Response:
         response = pages.rendering.page(
             request, "arriving.html", pages.now_ms(), address=arrived.next
         )
-        taken = begin_session(response, pages, arrived.identity)
+        taken = await begin_session(response, pages, arrived.identity)
     except Refused as refused:
         response = sign_in_form(request, "/" if way is None else way.next, refused.detail)
         drop_cookie(response, SIGN_IN_STATE_COOKIE)

@@ -16,9 +16,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import FRONT
+from tallystick.services.books.access_recorder import AccessRecorder
 from tallystick.services.books.queries import as_of
 from tallystick.services.books.queries.payee_names import for_people
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day, Zone
@@ -42,6 +44,7 @@ class WebDependencies:
     rendering: PageRenderer
     zone: Zone
     now_ms: Callable[[], int]
+    recorder: AccessRecorder
     issuers: IssuerSignIn | None = None
     """Identity providers offered in addition to token sign-in."""
 
@@ -159,6 +162,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
             if (front := request.app.get(FRONT)) is not None:
                 viewer = identity.viewer
                 await front.quotas.admit_request(f"page:{viewer.name}", viewer.participant, "page")
+            await _log_view(visit)
             return await handler(visit)
         except Refused as refused:
             return problem(request, refused.reason, refused.detail, identity)
@@ -172,6 +176,27 @@ def require_sign_in(handler: PageHandler) -> Handler:
             return _failed(request, identity, "failed.html", 500)
 
     return answer
+
+
+_PERSONAL_SECTIONS: Final = frozenset(
+    {"", "accounts", "compliance", "payees", "payments", "search", "waiting"}
+)
+"""The first path segments of the pages that can show personal data. Case pages log themselves."""
+_FILES: Final = ("/file", "/receipt", "/proven")
+
+
+async def _log_view(visit: PageRequest) -> None:
+    """Record in the access log that a bank's or supervisor's user requested personal data."""
+    request, viewer = visit.request, visit.viewer
+    is_staff = viewer.everything or viewer.bank is not None
+    if not is_staff or request.path.split("/")[1] not in _PERSONAL_SECTIONS:
+        return
+    is_get = request.method == hdrs.METH_GET
+    action = AccessAction.EXPORT if is_get and request.path.endswith(_FILES) else AccessAction.VIEW
+    if is_get or request.path.startswith("/payees"):
+        await visit.pages.recorder.try_record(
+            viewer, action, request.path, visit.now_ms, request.query_string
+        )
 
 
 def _to_sign_in(request: web.Request, pages: WebDependencies, now_ms: int) -> web.Response:

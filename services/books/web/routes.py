@@ -10,11 +10,14 @@ from aiohttp import hdrs, web
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PAGES
+from tallystick.services.books.access_recorder import AccessRecorder
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import (
+    access_log,
     account_detail,
     account_list,
+    cases,
     compliance,
     downloads,
     fraud_alerts,
@@ -58,6 +61,11 @@ async def home_page(visit: PageRequest) -> web.StreamResponse:
 _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/", home_page),
     ("/compliance", compliance.worklist),
+    ("/cases", cases.listed),
+    ("/cases/{number}", cases.show),
+    ("/cases/{number}/export", cases.download),
+    ("/case-exports/{table}", cases.spreadsheet),
+    ("/access-log", access_log.listed),
     ("/waiting/{digest}", hold_review.show_case),
     ("/rules", limits_and_roles.in_force),
     ("/rules/file", downloads.changes_file),
@@ -103,7 +111,10 @@ def add_pages(
     """
     sessions, zone = Sessions(secret), Zone(zone_of(time_zone))
     rendering = PageRenderer(books.genesis, zone, sessions)
-    app[SHARED] = WebDependencies(books, sign_in, sessions, rendering, zone, now_ms, issuers)
+    recorder = AccessRecorder(books)
+    app[SHARED] = WebDependencies(
+        books, sign_in, sessions, rendering, zone, now_ms, recorder, issuers
+    )
     routes: list[tuple[str, str, Handler]] = [
         (hdrs.METH_GET, path, require_sign_in(handler)) for path, handler in _AUTHENTICATED_PAGES
     ]
@@ -111,6 +122,8 @@ def add_pages(
     routes += [
         (hdrs.METH_POST, wish, require_sign_in(statement_proofs.request_proofs)),
         (hdrs.METH_POST, "/payments/{place}/verdict", require_sign_in(fraud_alerts.judge)),
+        (hdrs.METH_POST, "/cases", require_sign_in(cases.create)),
+        (hdrs.METH_POST, "/cases/{number}", require_sign_in(cases.change)),
         (hdrs.METH_POST, "/payees", require_sign_in(payees.add)),
         (hdrs.METH_POST, "/payees/find", require_sign_in(payees.find)),
         (hdrs.METH_POST, "/payees/file", require_sign_in(payees.import_payee_file)),

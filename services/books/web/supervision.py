@@ -16,6 +16,11 @@ from tallystick.services.books.queries import (
     supplies,
     throughput,
 )
+from tallystick.services.books.queries.review_statistics import (
+    WINDOW_DAYS,
+    BankReviews,
+    review_statistics,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.sync.progress import progress
 from tallystick.services.books.view_models import (
@@ -53,6 +58,7 @@ class Supervision:
     positions: Mapping[tuple[int, str], Position]
     """Each bank's total balance, by bank and asset."""
     supplies: tuple[Supply, ...]
+    reviews: tuple[BankReviews, ...]
 
     @property
     def up(self) -> int | None:
@@ -69,11 +75,14 @@ class Supervision:
 async def overview(visit: PageRequest) -> web.StreamResponse:
     """Render the supervision page for the selected day (today by default)."""
     day = visit.day
-    newest, screen = await visit.ask_of(day, supervision, day, visit.field("asset").upper())
-    return visit.page("supervision.html", newest, screen=screen, day=day)
+    asset = visit.field("asset").upper()
+    newest, screen = await visit.ask_of(day, supervision, day, asset, visit.now_ms)
+    return visit.page("supervision.html", newest, screen=screen, day=day, window_days=WINDOW_DAYS)
 
 
-def supervision(look: ReadSnapshot, viewer: Viewer, day: Day, asset: str) -> Supervision:
+def supervision(
+    look: ReadSnapshot, viewer: Viewer, day: Day, asset: str, now_ms: int
+) -> Supervision:
     """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
     use the asset with the day's most payments.
     """
@@ -94,6 +103,7 @@ def supervision(look: ReadSnapshot, viewer: Viewer, day: Day, asset: str) -> Sup
         flows=found,
         positions={(each.participant, each.asset.code): each for each in held},
         supplies=supplies(look, viewer, day.from_ms),
+        reviews=review_statistics(look, viewer, min(now_ms, day.to_ms - 1)),
     )
 
 

@@ -19,6 +19,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import decimals_of, format_amount
 from tallystick.services.books.queries import rejection_advice
 from tallystick.services.books.view_models import AsOf
+from tallystick.services.books.visibility import ComplianceDetail
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.sessions import FORM, Identity, Sessions, browser_id, set_cookie
@@ -239,6 +240,8 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     pays = (Tab("/pay", "Pay"),) if identity.token else ()
     has_directory = viewer.bank is not None and not viewer.everything
     payees = (Tab("/payees", "Payees"),) if has_directory else ()
+    if viewer.may_see(ComplianceDetail.CASES, compliance=identity.compliance):
+        first = (*first[:2], Tab("/cases", "Cases"), *first[2:])
     return (*first, Tab("/payments", "Payments"), Tab("/accounts", "Accounts"), *payees, *pays)
 
 

@@ -1,0 +1,155 @@
+"""The `tallystick cases` commands: verify an exported case, and read the access log.
+
+Officers work on cases in the web pages and the API, where the access log records who they are.
+"""
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.books import Config, Json, books_install_hint
+from tallystick.cli.books_session import CommandError, reporting_errors, run_with_books
+from tallystick.cli.output import print_result
+from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile
+from tallystick.wallet.cli.output import escape_controls, moment
+
+if TYPE_CHECKING:
+    from tallystick.services.books.config import BooksConfig
+    from tallystick.services.books.read_snapshot import Books
+
+cases_app = typer.Typer(
+    no_args_is_help=True, help="Verify exported compliance cases, and read the access log."
+)
+
+Institution = Annotated[
+    str, typer.Argument(help="Whose log: a bank's number or name, supervisor, or operator.")
+]
+
+
+@cases_app.command("verify")
+def verify(
+    export: Annotated[Path, typer.Argument(help="The exported folder, or its ZIP archive.")],
+    genesis: GenesisFile = GENESIS_HERE,
+    digest: Annotated[
+        str, typer.Option(help="The digest that the bank's access log recorded for the export.")
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Verify an exported case offline, using only the genesis file.
+
+    Checks every file against the manifest, and every payment against its receipt. Alerts, notes
+    and decisions are the bank's own statements: pass --digest to check that they are unchanged.
+
+    Exit codes: 0 if verified, 1 if not.
+    """
+    from tallystick.services.books.cases.export_verification import read_export, verify_export
+    from tallystick.wallet.cli.verification_output import check_documents, show_checks
+    from tallystick.wallet.cli.wallet_factory import genesis_at
+
+    with reporting_errors(as_json):
+        result = verify_export(read_export(export), genesis_at(genesis), digest)
+    if not result.ok:
+        verdict = "NOT VERIFIED"
+    elif digest:
+        verdict = "VERIFIED: the payments are on the ledger, and the export is unchanged"
+    else:
+        verdict = (
+            "VERIFIED: the payments are on the ledger. To check the alerts, notes and decisions, "
+            f"compare this digest with the bank's access log:\n{result.digest}"
+        )
+    if not as_json:
+        show_checks(result.checks)
+    checks = check_documents(result.checks)
+    print_result(
+        as_json, {"verified": result.ok, "digest": result.digest, "checks": checks}, verdict
+    )
+    raise typer.Exit(0 if result.ok else 1)
+
+
+@cases_app.command("access-log")
+def access_log(
+    institution: Institution,
+    config: Config,
+    user: Annotated[str, typer.Option(help="Show only this user's entries.")] = "",
+    before: Annotated[
+        int | None, typer.Option(min=1, max=2**62, help="Show the entries before this number.")
+    ] = None,
+    limit: Annotated[int, typer.Option(min=1, max=200, help="Number of entries.")] = 50,
+    as_json: Json = False,
+) -> None:
+    """Show the newest entries of an access log. Requires access to the books database."""
+    _require_books()
+    from tallystick.common.clock import unix_ms
+    from tallystick.services.books.queries.access_log import AccessQuery, access_entries
+    from tallystick.services.books.store.access_log import OPERATOR_AUTHOR, Access, append_access
+
+    async def work(books: "Books", _: "BooksConfig") -> None:
+        whose, wanted = (
+            _institution(books, institution),
+            AccessQuery(user, before=before, limit=limit),
+        )
+        page = await books.database.read(access_entries, books.keys, whose, wanted)
+        viewed = Access(whose, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
+        await books.database.keep(append_access, viewed)
+        lines = [
+            escape_controls(
+                f"{each.number:>6}  {moment(each.time_ms)}  {each.user}  {each.action}  "
+                f"{each.subject}  {each.digest if each.action == 'export' else ''}".rstrip()
+            )
+            for each in page.entries
+        ]
+        older = [] if page.next is None else [f"older entries: --before {page.next}"]
+        print_result(as_json, asdict(page), *lines, *older, f"head: {page.head}")
+
+    run_with_books(config, as_json, work)
+
+
+@cases_app.command("verify-log")
+def verify_access_log(
+    institution: Institution,
+    config: Config,
+    head: Annotated[
+        str, typer.Option(help="An earlier head (NUMBER:HASH), which the log must still contain.")
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Verify an access log and the history of the bank's cases, and print the log's head.
+
+    Only --head detects that the whole log was rewritten or restored from an older backup.
+    """
+    _require_books()
+    from tallystick.services.books.queries.access_log import verify_log
+
+    async def work(books: "Books", _: "BooksConfig") -> None:
+        whose = _institution(books, institution)
+        result = await books.database.read(verify_log, books.keys, whose, head)
+        if result.error is not None:
+            raise CommandError("NOT_VERIFIED", f"the access log is not intact: {result.error}")
+        lines = f"{result.entries:,} entries verified", f"head: {result.head}"
+        print_result(as_json, asdict(result), *lines)
+
+    run_with_books(config, as_json, work)
+
+
+def _institution(books: "Books", text: str) -> int:
+    from tallystick.services.books.store.case_tables import OPERATOR
+    from tallystick.services.books.store.fraud_tables import SUPERVISOR
+
+    banks = books.genesis.participants
+    known: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
+    known |= {str(bank.id): bank.id for bank in banks}
+    known |= {"supervisor": SUPERVISOR, "operator": OPERATOR}
+    if (found := known.get(text.strip().casefold())) is None:
+        listed = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
+        raise CommandError("BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {listed}")
+    return found
+
+
+def _require_books() -> None:
+    try:
+        import sqlalchemy  # noqa: F401  # only checks that the books extra is installed
+    except ModuleNotFoundError:
+        typer.echo(books_install_hint(), err=True)
+        raise typer.Exit(1) from None

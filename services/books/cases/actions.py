@@ -1,0 +1,236 @@
+"""What an officer can do to a case. The API and the web pages share these checks.
+
+Every action appends an event and its access log entry in one durable transaction.
+"""
+
+import asyncio
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Final, NoReturn, assert_never
+
+from sqlalchemy import Connection, Row, select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import plain
+from tallystick.services.books.cases.filing import DEADLINE_MS, open_case_of
+from tallystick.services.books.cases.officer import Officer
+from tallystick.services.books.cases.views import CaseOutcome
+from tallystick.services.books.queries.cases import (
+    NOBODY,
+    customer_accounts,
+    hit_states,
+    require_case,
+)
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.access_log import lock_head
+from tallystick.services.books.store.alert_tables import ALERTS
+from tallystick.services.books.store.alerts import AlertSource, alert_id, details_of
+from tallystick.services.books.store.case_tables import CASE_EVENTS
+from tallystick.services.books.store.cases import (
+    CaseKey,
+    EventKind,
+    NewEvent,
+    append_event,
+    create_case,
+)
+from tallystick.services.books.store.encryption import holders
+from tallystick.services.books.store.screening_hits import HitState, clear_hit, confirm_hit
+from tallystick.services.personal_data.authors import SUBJECT_MAX, conceal
+from tallystick.services.personal_data.vault import Vault
+
+TEXT_MAX: Final = 4_000
+"""Maximum length of a note or reason, in characters."""
+EVENTS_MAX: Final = 3_000
+"""History length at which a case accepts only decisions. The case page shows the whole history."""
+DEADLINE_MS_MAX: Final = 366 * 86_400_000
+"""How far in the future a deadline may be."""
+
+
+class CaseAction(StrEnum):
+    """The changes that an officer can request."""
+
+    NOTE = "note"
+    ASSIGN = "assign"
+    SET_DEADLINE = "set_deadline"
+    DECIDE = "decide"
+    REOPEN = "reopen"
+    CLEAR_HIT = "clear_hit"
+    CONFIRM_HIT = "confirm_hit"
+
+
+@dataclass(frozen=True, slots=True)
+class CaseChange:
+    """A requested change, with the fields that its action uses."""
+
+    action: CaseAction
+    text: str = ""
+    """The note, or the reason. Only a change of owner may omit it."""
+    owner: str = ""
+    """The new owner's user name. Empty leaves the case unassigned."""
+    deadline_ms: int | None = None
+    outcome: CaseOutcome | None = None
+    alert: str = ""
+    """The id of the sanctions alert to clear or confirm."""
+    version: int | None = None
+    """The version that the officer has read. A decision fails if an alert was added after it."""
+
+
+async def open_case(
+    books: Books, officer: Officer, account: bytes, reason: str, now_ms: int
+) -> int:
+    """Open a case on one of the bank's accounts, and return its number.
+
+    If the customer already has an open case, the reason is added to it as a note.
+    """
+    text = _required(reason, "a reason for opening the case")
+
+    def customer(look: ReadSnapshot) -> tuple[bytes, ...]:
+        require_readable_account(look, officer.viewer, account)
+        return customer_accounts(look, account)
+
+    accounts, vault = await books.ask(customer), books.keys
+    author = await asyncio.to_thread(conceal, vault, officer.name)
+    (person,) = await asyncio.to_thread(holders, vault, [account])
+
+    def write(connection: Connection) -> int:
+        lock_head(connection, officer.bank)
+        if (case := open_case_of(connection, officer.bank, accounts)) is not None:
+            key = CaseKey(officer.bank, case.number)
+            _require_room(case)
+            append_event(
+                connection, vault, key, NewEvent(EventKind.NOTE, now_ms, author, text=text)
+            )
+            return key.number
+        opened = NewEvent(EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text)
+        return create_case(connection, vault, officer.bank, (account, person), opened).number
+
+    return await books.database.keep(write)
+
+
+async def change_case(
+    books: Books, officer: Officer, number: int, change: CaseChange, now_ms: int
+) -> int:
+    """Apply a change to one of the bank's cases, and return the case's new version.
+
+    Raises `Refused(NOT_FOUND)` if the case or alert does not exist, and `Refused(BAD_FIELD)` if the
+    change is incomplete or the case's state does not allow it.
+    """
+    key, vault = CaseKey(officer.bank, number), books.keys
+    event = await asyncio.to_thread(_event_for, vault, officer, change, now_ms)
+
+    def write(connection: Connection) -> int:
+        lock_head(connection, key.bank)
+        case = require_case(connection, key)
+        if event.kind is EventKind.REOPENED:
+            if case.closed_ms is None:
+                _refuse("The case is already open.")
+        elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
+            _refuse("The case is closed. Reopen it first.")
+        if event.kind is EventKind.DECIDED:
+            _require_reviewed(connection, vault, key, change.version)
+        elif event.alert:
+            _decide_hit(connection, vault, key, event)
+        else:
+            _require_room(case)
+        append_event(connection, vault, key, event)
+        return int(case.version) + 1
+
+    return await books.database.keep(write)
+
+
+def _event_for(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) -> NewEvent:
+    """Validate the fields of a change, and return its event."""
+    event = NewEvent(EventKind.NOTE, now_ms, conceal(vault, officer.name))
+    match change.action:
+        case CaseAction.NOTE:
+            return replace(event, text=_required(change.text, "a note"))
+        case CaseAction.ASSIGN:
+            text, owner = _checked(change.text), change.owner.strip()
+            if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == NOBODY:
+                _refuse(f"The owner must be a user name of up to {SUBJECT_MAX} characters.")
+            value = conceal(vault, owner) if owner else ""
+            return replace(event, kind=EventKind.ASSIGNED, value=value, text=text)
+        case CaseAction.SET_DEADLINE:
+            deadline_ms = change.deadline_ms
+            if deadline_ms is None or not now_ms < deadline_ms <= now_ms + DEADLINE_MS_MAX:
+                _refuse("The deadline must be in the future, and at most a year from now.")
+            text = _required(change.text, "a reason for changing the deadline")
+            return replace(event, kind=EventKind.DEADLINE, value=str(deadline_ms), text=text)
+        case CaseAction.DECIDE:
+            if change.outcome is None:
+                _refuse("Choose an outcome for the case.")
+            text = _required(change.text, "a reason for the decision")
+            return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
+        case CaseAction.REOPEN:
+            text, value = _required(change.text, "a reason for reopening"), now_ms + DEADLINE_MS
+            return replace(event, kind=EventKind.REOPENED, value=str(value), text=text)
+        case CaseAction.CLEAR_HIT | CaseAction.CONFIRM_HIT:
+            if not change.alert:
+                _refuse("Specify the id of the sanctions alert.")
+            is_cleared = change.action is CaseAction.CLEAR_HIT
+            kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
+            text = _required(change.text, "a reason for the decision on the hit")
+            return replace(event, kind=kind, alert=change.alert, text=text)
+        case _:
+            assert_never(change.action)
+
+
+def _hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, tuple[str, HitState]]:
+    """Return the id and state of a case's sanctions hits, by alert id."""
+    filed = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
+    rows = connection.execute(
+        select(ALERTS).where(*filed, ALERTS.c.source == AlertSource.SANCTIONS.value)
+    ).all()
+    explained = zip(rows, details_of(vault, rows), strict=True)
+    alerts = {alert_id(row.key): details for row, details in explained if details is not None}
+    states = hit_states(connection, vault, key.bank, alerts.values())
+    return {id_: (each.hit, states[each.hit]) for id_, each in alerts.items() if each.hit in states}
+
+
+def _decide_hit(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
+    found = _hits(connection, vault, key).get(event.alert)
+    if found is None:
+        raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
+    hit, state = found
+    is_cleared = event.kind is EventKind.HIT_CLEARED
+    if state == ("cleared" if is_cleared else "confirmed"):
+        _refuse(f"The hit is already {state}.")
+    (clear_hit if is_cleared else confirm_hit)(connection, key.bank, hit, event.time_ms)
+
+
+def _require_reviewed(
+    connection: Connection, vault: Vault, key: CaseKey, version: int | None
+) -> None:
+    """Refuse to close a case that has an undecided hit, or an alert that the officer missed."""
+    if version is not None:
+        added = CASE_EVENTS.c.kind == EventKind.ALERT.value, CASE_EVENTS.c.number > version
+        if connection.execute(select(CASE_EVENTS.c.number).where(key.events(), *added)).first():
+            _refuse("A new alert was added after you loaded the case. Review it, then decide.")
+    if any(state == "open" for _, state in _hits(connection, vault, key).values()):
+        _refuse("Clear or confirm every sanctions hit before you close the case.")
+
+
+def _require_room(case: Row[Any]) -> None:
+    if case.version >= EVENTS_MAX:
+        _refuse(f"The case has reached its limit of {EVENTS_MAX:,} events. Open a new case.")
+
+
+def _checked(text: str) -> str:
+    text = text.replace("\r\n", "\n").strip()
+    if len(text) > TEXT_MAX:
+        _refuse(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
+    if "\0" in text:
+        _refuse("The text contains a NUL character. Remove it.")
+    return text
+
+
+def _required(text: str, what: str) -> str:
+    if not plain(text := _checked(text)).strip():
+        _refuse(f"Enter {what}.")
+    return text
+
+
+def _refuse(message: str) -> NoReturn:
+    raise Refused(RejectReason.BAD_FIELD, message)

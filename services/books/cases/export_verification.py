@@ -1,0 +1,225 @@
+"""Verifies an exported case offline. It needs only the genesis document, and no database library.
+
+The validators' signatures prove the payments. Alerts, notes and decisions are the bank's own
+statements, so they can only be compared with the manifest, whose hash is in the bank's access log.
+"""
+
+import zipfile
+import zlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+import msgspec
+
+from tallystick.network.proofs.json_format import receipt_from_bytes
+from tallystick.network.proofs.receipts import Receipt, Status
+from tallystick.network.proofs.verification_result import Check
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.network.wire.transactions import MovesMoney
+from tallystick.network.wire.transactions.codec import decode
+
+FORMAT: Final = 1
+MANIFEST_FILE: Final = "manifest.json"
+CASE_FILE: Final = "case.json"
+FILES_MAX: Final = 5_000
+BYTES_MAX: Final = 256 * 1024 * 1024
+"""Limits on an export, at about twice the largest case."""
+_DESKTOP_FILES: Final = frozenset({".DS_Store", "Thumbs.db", "desktop.ini", "__MACOSX"})
+"""Files that operating systems add to a folder."""
+
+
+class _Manifest(msgspec.Struct):
+    format: int
+    network: str
+    case: int
+    files: dict[str, str]
+
+
+class _Party(msgspec.Struct, frozen=True):
+    account: str
+
+
+class _Payment(msgspec.Struct, frozen=True):
+    """The fields of a payment that its receipt proves."""
+
+    place: str
+    time_ms: int
+    status: str
+    id: str
+    payer: _Party
+    payee: _Party | None
+    asset: str | None
+    amount_minor: str | None
+
+
+class _Alert(msgspec.Struct):
+    payment: _Payment | None
+    ended: _Payment | None
+
+
+class _Case(msgspec.Struct):
+    alerts: list[_Alert]
+    payments: list[_Payment]
+
+
+@dataclass(frozen=True, slots=True)
+class ExportVerification:
+    """The checks that ran, ending with the first failure if there is one."""
+
+    checks: tuple[Check, ...]
+    digest: str
+    """The SHA-256 of the manifest, in hex."""
+
+    @property
+    def ok(self) -> bool:
+        """Whether every check passed."""
+        return all(check.ok for check in self.checks)
+
+
+def receipt_file(place: str) -> str:
+    """Return the path of a payment's receipt within the folder."""
+    return f"receipts/{place}.json"
+
+
+def read_export(path: Path) -> dict[str, bytes]:
+    """Read an exported case from its folder, the folder's parent or a ZIP archive.
+
+    Raises `OperationalError` if it is not an export or is too large, and `OSError` if unreadable.
+    """
+    if path.is_dir():
+        found = {}
+        for file in path.rglob("*"):
+            if file.is_file():
+                found[file.relative_to(path).as_posix()] = file
+                _require_small(path, len(found), 0)
+        _require_small(path, len(found), sum(file.stat().st_size for file in found.values()))
+        files = {name: file.read_bytes() for name, file in found.items()}
+    else:
+        try:
+            with zipfile.ZipFile(path) as archive:
+                members = [each for each in archive.infolist() if not each.is_dir()]
+                _require_small(path, len(members), sum(each.file_size for each in members))
+                files = {each.filename: archive.read(each) for each in members}
+        except (zipfile.BadZipFile, zlib.error, RuntimeError, EOFError) as error:
+            raise OperationalError(f"{path} is not a folder or a ZIP archive: {error}") from None
+        if len(files) < len(members):
+            raise OperationalError(f"{path} contains two files with the same name")
+    files = {
+        name: content
+        for name, content in files.items()
+        if _DESKTOP_FILES.isdisjoint(PurePosixPath(name).parts)
+    }
+    manifests = [name for name in files if PurePosixPath(name).name == MANIFEST_FILE]
+    if len(manifests) != 1:
+        raise OperationalError(f"{path} is not an exported case: it needs one {MANIFEST_FILE}")
+    prefix = manifests[0].removesuffix(MANIFEST_FILE)
+    inside = {name: data for name, data in files.items() if name.startswith(prefix)}
+    others = {f"../{name}": data for name, data in files.items() if name not in inside}
+    return {name.removeprefix(prefix): data for name, data in inside.items()} | others
+
+
+def verify_export(
+    files: Mapping[str, bytes], genesis: Genesis, digest: str = ""
+) -> ExportVerification:
+    """Verify the files of an export. `digest` is the expected hash of its manifest, if known."""
+    actual, checks = sha256(files[MANIFEST_FILE]).hexdigest(), []
+    try:
+        for check in _checks(files, genesis, actual, digest.strip().lower()):
+            checks.append(check)
+            if not check.ok:
+                break
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        checks.append(Check("format", False, f"a file is not in the export format: {error}"))
+    return ExportVerification(tuple(checks), actual)
+
+
+def _checks(
+    files: Mapping[str, bytes], genesis: Genesis, actual: str, expected: str
+) -> Iterator[Check]:
+    if expected:
+        yield _check("digest", None if actual == expected else f"the digest is {actual}", actual)
+    manifest = msgspec.json.decode(files[MANIFEST_FILE], type=_Manifest)
+    if manifest.format != FORMAT:
+        yield Check("format", False, f"format {manifest.format} requires a newer release")
+    is_ours = manifest.network == genesis_hash(genesis).hex()
+    yield _check(
+        "network",
+        None if is_ours else "the case is from another network; check --genesis",
+        f"case {manifest.case} is from {genesis.name}",
+    )
+    yield _check("files", _file_error(files, manifest), f"{len(manifest.files):,} files match")
+    case = msgspec.json.decode(files[CASE_FILE], type=_Case)
+    cited = (of for alert in case.alerts for of in (alert.payment, alert.ended) if of)
+    payments, verifier = dict.fromkeys([*case.payments, *cited]), Verifier(genesis)
+    errors = (_payment_error(files, verifier, payment) for payment in payments)
+    proven = f"{len(payments):,} payments match receipts that the validators signed"
+    yield _check("receipts", next(filter(None, errors), None), proven)
+
+
+def _check(name: str, error: str | None, success: str) -> Check:
+    return Check(name, error is None, error or success)
+
+
+def _file_error(files: Mapping[str, bytes], manifest: _Manifest) -> str | None:
+    for name in sorted({*files, *manifest.files, CASE_FILE} - {MANIFEST_FILE}):
+        if name not in files:
+            return f"{name} is missing"
+        if name not in manifest.files:
+            return f"{name} was added after the export"
+        if sha256(files[name]).hexdigest() != manifest.files[name]:
+            return f"{name} was changed after the export"
+    return None
+
+
+def _payment_error(files: Mapping[str, bytes], verifier: Verifier, payment: _Payment) -> str | None:
+    name = receipt_file(payment.place)
+    if name not in files:
+        return f"{name} is missing"
+    try:
+        receipt = receipt_from_bytes(files[name])
+        if (failed := verifier.receipt(receipt).failed) is not None:
+            return f"{name} is invalid: {failed.sentence}"
+        proven = _proven(receipt, payment)
+    except Refused as refused:
+        return f"{name} cannot be read as a receipt: {refused.detail}"
+    wrong = (
+        each
+        for each in _Payment.__struct_fields__
+        if getattr(proven, each) != getattr(payment, each)
+    )
+    field = next(wrong, None)
+    return None if field is None else f"the {field} of payment {payment.place} differs from {name}"
+
+
+def _proven(receipt: Receipt, stated: _Payment) -> _Payment:
+    """Return the payment that a verified receipt describes."""
+    outcome, transaction = receipt.outcome, decode(receipt.transaction)
+    proven = msgspec.structs.replace(
+        stated,
+        place=f"{outcome.height}-{outcome.index}",
+        time_ms=receipt.block.header.time_ms,
+        status=Status(outcome.status).name.lower(),
+        id=outcome.id.hex(),
+        payer=_Party(outcome.account.hex()),
+    )
+    if not isinstance(transaction, MovesMoney):
+        return proven
+    return msgspec.structs.replace(
+        proven,
+        payee=_Party(transaction.creditor.hex()),
+        asset=transaction.asset,
+        amount_minor=str(transaction.amount_minor),
+    )
+
+
+def _require_small(path: Path, files: int, size: int) -> None:
+    if files > FILES_MAX or size > BYTES_MAX:
+        raise OperationalError(
+            f"{path} is not an exported case: it exceeds {FILES_MAX:,} files or "
+            f"{BYTES_MAX // 2**20} MB"
+        )
