@@ -1,39 +1,92 @@
 """Records attestations, such as fraud scores, that approved services make about payments.
 
-The governor approves one service per subject by assigning it a role. The service attests before the
-payment is ordered, and the AML rules (`tallystick.contracts.aml`) read the attestation when the
-payment executes. The attestation's id is the payment digest that the payer signs, so a service can
-attest only once per payment and resubmission is harmless. Expired attestations are deleted by
-`tallystick.contracts.holds.expire_entries`.
+The governor approves one service per subject by assigning it a role. From level 4, each bank can
+also appoint an attester for its own payments, and an attestation can endorse a transaction. The
+service attests before the payment is ordered, and the AML rules (`tallystick.contracts.aml`) read
+the attestation when the payment executes. The attestation's id is the payment digest that the payer
+signs, so a service can attest only once per payment and resubmission is harmless. Expired
+attestations are deleted by `tallystick.contracts.holds.expire_entries`.
 """
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.roles import holder_of
+from tallystick.contracts.reviewers import may_decide
+from tallystick.contracts.roles import bank_holder_of, holder_of
 from tallystick.contracts.state import Account, WorkingSet, decode_record
-from tallystick.network.proofs.governance_records import SERVICES
+from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR, SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
-from tallystick.network.wire.transactions import Attest, Subject
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Attest, Subject, Transaction
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 
 
-def attest(working: WorkingSet, wish: Attest, _: Account) -> Decision:
+def attest(working: WorkingSet, wish: Attest, sender: Account) -> Decision:
     """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
-    role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
-    if role is None or holder_of(working, role) != wish.account:
+    if not _is_approved(working, wish, sender):
         return outcomes.NOT_APPROVED
     record = AttestedRecord(1, wish.subject, wish.value, wish.basis, wish.valid_until_ms)
     working.written[attested_key(wish.account, wish.id)] = ATTESTED_RECORD.encode(record)
     return outcomes.ATTESTED
 
 
-def attested(working: WorkingSet, subject: Subject, payment: bytes) -> AttestedRecord | None:
-    """Return the approved service's attestation for a payment, or None if missing or expired.
+def _is_approved(working: WorkingSet, wish: Attest, sender: Account) -> bool:
+    bank = sender.participant
+    if working.level.controls and wish.subject == Subject.ASSESSMENT:
+        network = (
+            holder_of(working, SERVICES[each]) for each in (Subject.SCORE, Subject.SCREENING)
+        )
+        return wish.account in (bank_holder_of(working, bank, ATTESTER), *network)
+    if working.level.controls and wish.subject == Subject.ENDORSEMENT:
+        authors = holder_of(working, LIMIT_AUTHOR), bank_holder_of(working, bank, LIMIT_AUTHOR)
+        return wish.account in authors or may_decide(working, wish.account, sender)
+    role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
+    return role is not None and holder_of(working, role) == wish.account
 
-    `payment` is the payment's digest.
-    """
-    service = holder_of(working, SERVICES[subject])
+
+def _current(working: WorkingSet, service: bytes | None, digest: bytes) -> AttestedRecord | None:
+    """Return what `service` has attested about a digest, or None if it is missing or expired."""
     if service is None:
         return None
-    record = decode_record(ATTESTED_RECORD, working.record(attested_key(service, payment)))
-    counts = record is not None and record.subject == subject and record.until_ms >= working.time_ms
-    return record if counts else None
+    record = decode_record(ATTESTED_RECORD, working.record(attested_key(service, digest)))
+    return record if record is not None and record.until_ms >= working.time_ms else None
+
+
+def _assessed_by(working: WorkingSet, service: bytes | None, digest: bytes) -> Assessment:
+    record = _current(working, service, digest)
+    if record is None:
+        return NOT_ASSESSED
+    if record.subject == Subject.SCORE:
+        return Assessment(score=record.value)
+    if record.subject == Subject.SCREENING:
+        return Assessment(screening_hit=record.value > 0)
+    return Assessment.of(record.value) if record.subject == Subject.ASSESSMENT else NOT_ASSESSED
+
+
+def network_score(working: WorkingSet, digest: bytes) -> int | None:
+    """Return a payment's fraud score from the holder of the network's `score` role, if any."""
+    return _assessed_by(working, holder_of(working, SERVICES[Subject.SCORE]), digest).score
+
+
+def assessment_of(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> Assessment:
+    """Combine what the network's services and the attester of `bank` say about a payment.
+
+    If the network has a scoring service, only its score counts for the network's rows, so a bank
+    cannot replace it with a lower one. A screening hit from either service counts.
+    """
+    own = _assessed_by(working, bank_holder_of(working, bank, ATTESTER), digest)
+    score = own.score
+    if score is None or (for_network and holder_of(working, SERVICES[Subject.SCORE])):
+        score = network_score(working, digest)
+    screener = holder_of(working, SERVICES[Subject.SCREENING])
+    results = own.screening_hit, _assessed_by(working, screener, digest).screening_hit
+    hit = None if results == (None, None) else any(results)
+    return Assessment(score, hit, own.monitoring_hold)
+
+
+def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool:
+    """Return whether `endorser` has endorsed the transaction and shares no key with its signers."""
+    record = _current(working, endorser, working.taken[wish.account + wish.id])
+    if record is None or record.subject != Subject.ENDORSEMENT or endorser == wish.account:
+        return False
+    account = present(working.accounts[endorser], "the sender of an attestation does not exist")
+    return all(witness.key not in account.keys for witness in wish.witnesses)

@@ -9,11 +9,11 @@ Only a `Payment` is scored, never a `Transfer`. The rule is in
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.rules.fraud_score import ScoreLimit, fraud_score
 from tallystick.contracts.aml.rules.per_payment import ReviewLimit
-from tallystick.contracts.attestations import attested
+from tallystick.contracts.attestations import network_score
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.receipts import Finding
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Payment, Subject
+from tallystick.network.wire.transactions import Payment
 
 
 def apply_fraud_score(
@@ -30,9 +30,9 @@ def apply_fraud_score(
     proceed. A score stops a payment only if the review limit `people` covers its amount, so a score
     never causes a rejection.
     """
-    record = attested(working, Subject.SCORE, working.taken[payment.account + payment.id])
+    score = network_score(working, working.taken[payment.account + payment.id])
     people_decide = people is not None and payment.amount_minor <= people.limit_minor
-    found = fraud_score(limit, None if record is None else record.value, people_decide)
+    found = fraud_score(limit, score, people_decide)
     if reason is None and found.outcome == HOLD:
         reason = RejectReason.A_PERSON_DECIDES
     return (*findings, found), reason

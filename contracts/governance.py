@@ -17,6 +17,7 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01
 from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.roles import holder_of, is_governor, record_governor_activity
 from tallystick.contracts.state import Account, Asset, WorkingSet, decode_record, participant_key
@@ -27,6 +28,7 @@ from tallystick.network.proofs.governance_records import (
     GOVERNOR,
     LIFE,
     LIFE_KEY,
+    LIMIT_AUTHOR,
     LIMITS,
     LIMITS_MAX,
     ROLE,
@@ -51,25 +53,28 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 
 RULES: Final = (R01, R04)
 """The rules that must have a limit. Without one, every payment is rejected."""
 
+_FILLED: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR)
+"""The roles that cannot be vacated. From level 4, assigning `NO_ACCOUNT` vacates any other."""
 
-def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
+
+def change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Decision:
     """Apply a governance change atomically, or reject it.
 
     The rejection reason is the first that applies, in this order:
 
-    - authorization: NOT_PERMITTED, GOVERNOR_ACTIVE
+    - authorization: NOT_PERMITTED, GOVERNOR_ACTIVE, ENDORSEMENT_MISSING
     - assets: ASSET_EXISTS, UNKNOWN_PARTICIPANT, MISSING_LIMITS, TOO_MANY_ASSETS
     - tiers: UNKNOWN_HOLDER, STALE
     - roles: UNKNOWN_ROLE, UNKNOWN_HOLDER, STALE
     - limits: UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS
     """
     fault = (
-        _authority_fault(working, wish)
+        authority_fault(working, wish)
         or _asset_fault(working, wish)
         or _tier_fault(working, wish)
         or _role_fault(working, wish)
@@ -81,6 +86,7 @@ def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
         return rejected(limits)
     governed = is_governor(working, wish.account)
     _write(working, wish)
+    working.controls.invalidate()
     if limits:
         working.written[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
     if governed or is_governor(working, wish.account):
@@ -88,23 +94,28 @@ def change(working: WorkingSet, wish: Change, _: Account) -> Decision:
     return outcomes.SETTLED
 
 
-def _authority_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
+def authority_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
     """Return the rejection reason if the sender is not authorized for the whole change, else None.
 
     Role assignments, new assets with their limits, and heartbeats (empty changes) require the
-    governor role. Other limits and tiers require the compliance role.
+    governor role. Other limits and tiers require the compliance role. While the network has a limit
+    author, that account must endorse every change to limits or tiers.
     """
     added = {asset.code for asset in wish.assets}
     needed = set()
-    if wish.tiers or any(limit.asset not in added for limit in wish.limits):
+    sets = wish.limit_sets if isinstance(wish, ChangePolicy) else ()
+    limits = {each.asset for each in wish.limits} | {each.asset for each in sets}
+    if wish.tiers or limits - added:
         needed.add(holder_of(working, COMPLIANCE))
     if wish.roles or wish.assets or not needed:
         needed.add(holder_of(working, GOVERNOR))
     if needed == {wish.account}:
-        return None
+        author = holder_of(working, LIMIT_AUTHOR) if limits or wish.tiers else None
+        endorsed = author is None or is_endorsed(working, wish, author)
+        return None if endorsed else RejectReason.ENDORSEMENT_MISSING
     takes_over = (
         [(role.role, role.holder) for role in wish.roles] == [(GOVERNOR, wish.account)]
-        and not (wish.limits or wish.tiers or wish.assets)
+        and not (limits or wish.tiers or wish.assets)
         and wish.account == holder_of(working, SUCCESSOR)
     )
     if not takes_over:
@@ -121,7 +132,7 @@ def _authority_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     return RejectReason.GOVERNOR_ACTIVE if silent_ms < named.after_ms else None
 
 
-def _asset_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
+def _asset_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
     for asset in wish.assets:
         if working.assets[asset.code] is not None:
             return RejectReason.ASSET_EXISTS
@@ -137,7 +148,7 @@ def _asset_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     return None
 
 
-def _tier_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
+def _tier_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
     for tier in wish.tiers:
         if working.accounts[tier.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
@@ -146,18 +157,21 @@ def _tier_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
     return None
 
 
-def _role_fault(working: WorkingSet, wish: Change) -> RejectReason | None:
+def _role_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
     for role in wish.roles:
         if role.role not in working.level.roles:
             return RejectReason.UNKNOWN_ROLE
-        if working.accounts[role.holder] is None:
+        vacates = working.level.controls and role.holder == NO_ACCOUNT and role.role not in _FILLED
+        if working.accounts[role.holder] is None and not vacates:
             return RejectReason.UNKNOWN_HOLDER
         if role.replaces != replaced(decode_record(ROLE, working.record(role_key(role.role)))):
             return RejectReason.STALE
     return None
 
 
-def _limits_after(working: WorkingSet, wish: Change) -> tuple[Limit, ...] | RejectReason:
+def _limits_after(
+    working: WorkingSet, wish: Change | ChangePolicy
+) -> tuple[Limit, ...] | RejectReason:
     """Return the AML limits that result from a governance change, or the reason to reject the
     change.
     """
@@ -191,7 +205,7 @@ def _added(working: WorkingSet) -> tuple[str, ...]:
     return () if record is None else record.codes
 
 
-def _write(working: WorkingSet, wish: Change) -> None:
+def _write(working: WorkingSet, wish: Change | ChangePolicy) -> None:
     """Apply a validated governance change to the block's pending state: account tiers, role
     assignments and new assets.
     """

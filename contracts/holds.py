@@ -1,9 +1,10 @@
 """The lifecycle of held payments: creation, review and resolution.
 
-A `Payment` that fails an AML rule is held, with its funds reserved, if the review limit (rule R02)
-covers its amount. It is resolved when the payer's bank releases or denies it, the payer cancels it,
-or its deadline passes. Its funds move after all of the block's transactions. A released payment
-does not count towards the AML totals, because it was reviewed manually.
+A `Payment` is held, with its funds reserved, if a limit row or restriction asks for review, or if
+it fails rule R01 or R04 and the review limit (R02) covers its amount. It is resolved when the
+payer's bank releases or denies it, the payer cancels it, or its deadline passes. Its funds move
+after all of the block's transactions. A released payment does not count towards the AML totals,
+because it was reviewed manually.
 
 Reviewers are managed in `tallystick.contracts.reviewers`, and expiry windows are closed in
 `tallystick.contracts.replay_protection`.
@@ -16,10 +17,13 @@ from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import Limits
+from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.authorization import meets_threshold
-from tallystick.contracts.outcomes import Decision, held, rejected
-from tallystick.contracts.reviewers import appointment_of, may_decide
+from tallystick.contracts.clearance import deliver, is_debit_stopped
+from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.outcomes import Decision, held, interim, rejected
+from tallystick.contracts.reviewers import approve_release, may_decide
 from tallystick.contracts.state import (
     Account,
     PendingResolution,
@@ -33,7 +37,9 @@ from tallystick.network.proofs.hold_records import (
     WAITING_RECORD,
     FirstApproval,
     WaitingRecord,
+    WaitingRecord2,
     attested_key,
+    waiting_codec,
     waiting_key,
 )
 from tallystick.network.proofs.receipts import Cause, Finding, Status
@@ -64,25 +70,41 @@ def hold_for_review(
     findings, people_decide = apply_review_rule(limits, findings, payment.amount_minor)
     if not people_decide:
         return rejected(reason, findings)
-    name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
-    balance_minor = debtor.balance(code)
-    if balance_minor < amount_minor:
+    if debtor.balance(payment.asset) < payment.amount_minor:
         return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
-    if debtor.began - debtor.ended == bounds.WAITING_MAX:
-        return rejected(RejectReason.TOO_MANY_WAITING, findings)
-    debtor.set_balance(code, balance_minor - amount_minor)
+    return replace(hold(working, payment, debtor), findings=findings)
+
+
+def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
+    """Hold a funded payment and reserve its funds, or reject it with TOO_MANY_WAITING."""
+    name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
+    if debtor.began - debtor.ended >= bounds.WAITING_MAX:
+        return rejected(RejectReason.TOO_MANY_WAITING)
+    debtor.set_balance(code, debtor.balance(code) - amount_minor)
     debtor.began += 1
     working.changed[name] = debtor
-    digest = working.taken[name + payment.id]
-    record = WaitingRecord(1, _HELD, _ASKED.number, amount_minor, encode(payment))
-    working.written[waiting_key(debtor.participant, digest)] = WAITING_RECORD.encode(record)
+    key = waiting_key(debtor.participant, working.taken[name + payment.id])
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
-    return held(_ASKED, findings)
+    fields = _HELD, _ASKED.number, amount_minor, encode(payment)
+    if not working.level.controls:
+        working.written[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
+        return held(_ASKED, ())
+    working.controls.of_account(name).reserve(code, amount_minor)
+    due = schedule(working, payment.valid_until_ms, key)
+    working.written[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
+    return interim(Status.HELD, _ASKED)
+
+
+def _record_at(working: WorkingSet, key: bytes) -> WaitingRecord | None:
+    value = working.record(key)
+    return None if value is None else decode_record(waiting_codec(value), value)
 
 
 def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     """Release, deny or cancel a payment that was held in an earlier block.
+
+    From level 4, the payer can also cancel an overdue payment, which expires it immediately.
 
     Under dual approval, the first release only records an approval. Rejects with the first that
     applies of NOT_PERMITTED, NOT_WAITING, PAYMENT_DIFFERS, OWN_PAYMENT and SECOND_PERSON. A sender
@@ -93,74 +115,47 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     if not (cancels or decides):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, wish.payment)
-    record = decode_record(WAITING_RECORD, working.record(key))
+    record = _record_at(working, key)
     if record is None or working.state.record(key) is None:
         return outcomes.NOT_WAITING
     payment = _payment_of(record)
-    if payment.valid_until_ms < working.time_ms:
+    overdue = payment.valid_until_ms < working.time_ms
+    if overdue and not (working.level.controls and cancels and wish.account == payment.account):
         return outcomes.NOT_WAITING
     if cancels and wish.account != payment.account:
         return outcomes.NOT_PERMITTED if decides else outcomes.NOT_WAITING
     if _money_of(wish) != _money_of(payment):
         return outcomes.PAYMENT_DIFFERS
     if cancels:
-        _end(working, key, record, Cause.CANCELLED)
+        _end(working, key, record, Cause.LAPSED if overdue else Cause.CANCELLED)
         return outcomes.SETTLED
     if wish.verdict == Ruling.DENY:
         _end(working, key, record, Cause.DENIED)
         return outcomes.SETTLED
-    return _release_payment(working, key, record, payment, wish, sender)
+    amounts = [(payment.asset, payment.amount_minor)]
+    result = approve_release(working, wish, sender, payment, amounts, record.let_go)
+    if isinstance(result, FirstApproval):
+        working.written[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
+    elif result is None:
+        _end(working, key, record, Cause.RELEASED)
+    return result if isinstance(result, Decision) else outcomes.SETTLED
 
 
 def _money_of(said: Decide | Payment) -> tuple[bytes, str, int]:
     return said.creditor, said.asset, said.amount_minor
 
 
-def _release_payment(
-    working: WorkingSet,
-    key: bytes,
-    record: WaitingRecord,
-    payment: Payment,
-    wish: Decide,
-    sender: Account,
-) -> Decision:
-    """Release a held payment, or record the first of two required approvals.
-
-    A reviewer cannot approve twice, or approve a payment that they signed.
-    """
-    keys = tuple(witness.key for witness in wish.witnesses)
-    signed = {witness.key for witness in payment.witnesses}
-    if wish.account == payment.account or not signed.isdisjoint(keys):
-        return outcomes.OWN_PAYMENT
-    appointment = appointment_of(working, sender.participant)
-    if appointment is not None and appointment.needs_two(payment.asset, payment.amount_minor):
-        # The first approval is valid only while its sender is still a reviewer.
-        first = next((each for each in record.let_go if _is_approval_valid(working, each)), None)
-        if first is None:
-            noted = replace(record, let_go=(FirstApproval(wish.account, keys),))
-            working.written[key] = WAITING_RECORD.encode(noted)
-            return outcomes.SETTLED
-        if first.account == wish.account or not set(first.keys).isdisjoint(keys):
-            return outcomes.SECOND_PERSON
-    _end(working, key, record, Cause.RELEASED)
-    return outcomes.SETTLED
-
-
-def _is_approval_valid(working: WorkingSet, first: FirstApproval) -> bool:
-    """Return whether the first approver is still a reviewer and its signing keys are still
-    valid.
-    """
-    account = present(
-        working.accounts[first.account], "the account that gave the first approval no longer exists"
-    )
-    signs = len(first.keys) == account.threshold and set(first.keys) <= set(account.keys)
-    return signs and may_decide(working, first.account, account)
-
-
 def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -> None:
-    """Mark a held payment as resolved. `settle_resolved` moves its funds later."""
+    """Mark a held payment as resolved. `move_funds` moves its funds later."""
     working.written[key] = None
+    if isinstance(record, WaitingRecord2):
+        unschedule(working, record.due)
     working.ending.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
+
+
+def expire_held(working: WorkingSet, key: bytes) -> None:
+    """Expire the held payment that the expiry index lists under `key`."""
+    _end(working, key, present(_record_at(working, key), "a due record is missing"), Cause.LAPSED)
 
 
 def is_still_held(working: WorkingSet, entry: bytes) -> bool:
@@ -187,7 +182,7 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
         flag = entry[84:85]
         if flag == WAITS:
             key = _key_of(working, entry)
-            record = decode_record(WAITING_RECORD, working.record(key))
+            record = _record_at(working, key)
             if record is not None:
                 _end(working, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
@@ -199,38 +194,47 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
                 working.written[key] = None
 
 
-def settle_resolved(working: WorkingSet) -> list[ResolvedPayment]:
-    """Move the funds of all resolved held payments, in resolution order, and return their
-    outcomes.
-    """
-    ended = []
-    for ending in working.ending:
-        payment = _payment_of(ending.record)
-        code, held_minor = payment.asset, ending.record.held_minor
-        payer = present(
-            working.accounts[payment.account],
-            "the payer's account of a held payment does not exist",
-        )
-        status, reason = _ENDS[ending.cause]
-        payer.ended += 1
-        working.changed[payment.account] = payer
-        name, paid = payment.account, payer
-        if status == Status.SETTLED:
-            if meets_threshold(payer, payment.witnesses):
-                name = payment.creditor
-                paid = present(
-                    working.accounts[name], "the payee's account of a held payment does not exist"
-                )
-            else:
-                status, reason = Status.REJECTED, RejectReason.KEYS_REPLACED
+def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
+    """Pay a released payment or return its funds, and return its outcome."""
+    payment = _payment_of(ending.record)
+    code, held_minor = payment.asset, ending.record.held_minor
+    payer = present(
+        working.accounts[payment.account], "the payer's account of a held payment does not exist"
+    )
+    status, reason = _ENDS[ending.cause]
+    if status == Status.SETTLED:
+        reason = _release_fault(working, payment, payer, ending.digest)
+        status = status if reason is None else Status.REJECTED
+    payer.ended += 1
+    working.changed[payment.account] = payer
+    if isinstance(ending.record, WaitingRecord2):
+        working.controls.of_account(payment.account).reserve(code, -held_minor)
+    name = payment.creditor if reason is None else payment.account
+    if reason is None and working.level.controls:
+        deliver(working, Credit(payment.account, name, code, held_minor))
+    else:
+        paid = present(working.accounts[name], "an account of a held payment does not exist")
         paid.set_balance(code, paid.balance(code) + held_minor)
         working.changed[name] = paid
-        number = 0 if reason is None else reason.number
-        raw = ending.record.payment
-        ended.append(
-            ResolvedPayment(ending.digest, raw, payment, int(status), number, ending.cause)
-        )
-    return ended
+    number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
+    raw = ending.record.payment
+    return ResolvedPayment(ending.digest, raw, payment, int(status), number, ending.cause, moved)
+
+
+def _release_fault(
+    working: WorkingSet, payment: Payment, payer: Account, digest: bytes
+) -> RejectReason | None:
+    """Return why a released payment cannot settle after all, or None if it can."""
+    if not meets_threshold(payer, payment.witnesses):
+        return RejectReason.KEYS_REPLACED
+    if not working.level.controls:
+        return None
+    name, code = payment.account, payment.asset
+    credit = Credit(name, payment.creditor, code, payment.amount_minor)
+    stopped = is_debit_stopped(working, name, code, payer.balance(code))
+    return (
+        RejectReason.DECLINED if stopped or not working.controls.admit([credit], digest) else None
+    )
 
 
 _ENDS: Final[dict[int, tuple[Status, RejectReason | None]]] = {

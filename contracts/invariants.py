@@ -6,14 +6,14 @@ no code with the contracts. They stay enabled in production, where an `Invariant
 node before it signs the block. They cost less than a microsecond per changed account.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
 
 from tallystick.contracts.protocol_levels import Level
 from tallystick.contracts.state import Account, BlockResult, StateReader
-from tallystick.network.proofs.expiry_windows import ENTRY_BYTES, NAME_BYTES, WAITS
+from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.wire.errors import broken, invariant
 
 _decode = msgspec.msgpack.Decoder().decode
@@ -47,43 +47,41 @@ def check_supply(
             broken("supply is not conserved", asset=code, drift=amount)
 
 
-def check_waiting(state: StateReader, result: BlockResult) -> dict[str, int]:
-    """Check that each payment held for manual review gets a provisional outcome when it is held,
-    and exactly one final outcome when it is resolved.
+def check_waiting(
+    state: StateReader, result: BlockResult, interim: Sequence[bytes]
+) -> dict[str, int]:
+    """Check that each pending payment gets one interim outcome and exactly one final outcome.
 
-    Returns the net increase in reserved funds per asset code, in minor units. Held payments are
-    read from the state records only.
+    `interim` has the digests of the block's interim outcomes. A payment may begin and end in one
+    block. Returns the net increase in reserved funds per asset code, in minor units, which is read
+    from the state records only.
     """
-    began, gone, moved = 0, [], dict[str, int]()
+    opened, closed = list(interim), [bytes(each.digest) for each in result.ended]
+    moved = dict[str, int]()
     for key, value in result.records.items():
-        if not key.startswith(b"waiting/"):
+        if not key.startswith((b"waiting/", b"pending/")):
             continue
-        before = state.record(key)
-        for record, sign in ((before, -1), (value, 1)):
-            if record is not None:
-                held_minor, payment = _decode(record)[3:5]
-                code = _decode(payment)[8]
-                moved[code] = moved.get(code, 0) + sign * held_minor
-        if before is None:
-            invariant(
-                value is not None, "a payment was held and resolved in the same block", key=key
-            )
-            began += 1
-        elif value is None:
-            gone.append(key[-32:])
-    flags = b"".join([entries[NAME_BYTES::ENTRY_BYTES] for entries in result.consumed.values()])
-    waits = flags.count(WAITS)
+        for record, sign, digests in ((state.record(key), -1, opened), (value, 1, closed)):
+            found = None if record is None else _pending(key, record)
+            if found is not None:
+                digests.append(found[0])
+                for code, amount in found[1]:
+                    moved[code] = moved.get(code, 0) + sign * amount
     invariant(
-        began == waits,
-        "the number of held payment records does not match the number of held outcomes",
-        records=began,
-        outcomes=waits,
-    )
-    ended = [each.digest for each in result.ended]
-    invariant(
-        sorted(gone) == sorted(ended), "a held payment was resolved twice or without an outcome"
+        sorted(opened) == sorted(closed) and len(set(closed)) == len(closed),
+        "a pending payment has no record, or was resolved twice or without an outcome",
+        pending_or_begun=len(opened),
+        pending_or_ended=len(closed),
     )
     return moved
+
+
+def _pending(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]] | None:
+    """Return a pending payment's digest and reserved funds, or None if the payment has ended."""
+    fields = _decode(record)
+    if key.startswith(b"waiting/"):
+        return key[-32:], [(_decode(fields[4])[8], fields[3])]
+    return (fields[2], fields[3]) if fields[1] else None
 
 
 def check_records(records: Iterable[bytes], level: Level) -> None:

@@ -1,24 +1,26 @@
-"""The contract that issues new units of an asset to an account.
+"""The contracts that issue new units of an asset and destroy existing ones.
 
-Only the asset's issuer can issue, and only up to the supply cap. The cap is below 2**63, so
-balances cannot overflow. AML rules do not run, because they limit payers and an issuance has no
-payer. Redemption is not implemented.
+Only the asset's issuer can do either. The supply cap is below 2**63, so balances cannot overflow.
+An issuance has no payer, so only the creditor's limit rows and restrictions apply to it.
 """
 
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
+from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import may_issue
-from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.clearance import is_debit_stopped
+from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.state import Account, WorkingSet
-from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Issue, Redeem
 
 
 def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
     """Credit a newly issued amount to the creditor's account.
 
-    Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, UNKNOWN_CREDITOR and
-    SUPPLY_CAP.
+    Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, UNKNOWN_CREDITOR,
+    SUPPLY_CAP and DECLINED.
     """
     code, amount_minor = transaction.asset, transaction.amount_minor
     asset = working.assets[code]
@@ -32,9 +34,44 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
     supply_minor = asset.supply_minor + amount_minor
     if supply_minor > asset.supply_cap_minor:
         return outcomes.SUPPLY_CAP
+    if working.level.controls:
+        credit = Credit(b"", transaction.creditor, code, amount_minor)
+        if not working.controls.admit(
+            [credit], working.taken[transaction.account + transaction.id]
+        ):
+            return outcomes.DECLINED
+        working.controls.delivered(credit)
 
     creditor.set_balance(code, creditor.balance(code) + amount_minor)
     working.changed[transaction.creditor] = creditor
     working.assets[code] = replace(asset, supply_minor=supply_minor)
     working.issued[code] = working.issued.get(code, 0) + amount_minor
+    return outcomes.SETTLED
+
+
+def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decision:
+    """Destroy units that the issuer holds, and reduce the asset's supply.
+
+    Rejects with the first that applies of UNKNOWN_ASSET, NOT_ISSUER, INSUFFICIENT_FUNDS and
+    DECLINED, which means that the freeze authority has restricted the issuer's account.
+    """
+    code, amount_minor = transaction.asset, transaction.amount_minor
+    asset = working.assets[code]
+    if asset is None:
+        return outcomes.UNKNOWN_ASSET
+    if not may_issue(issuer, asset):
+        return outcomes.NOT_ISSUER
+    spare_minor = issuer.balance(code) - amount_minor
+    if spare_minor < 0:
+        return rejected(RejectReason.INSUFFICIENT_FUNDS)
+    if is_debit_stopped(working, transaction.account, code, spare_minor):
+        return outcomes.DECLINED
+
+    issuer.set_balance(code, spare_minor)
+    # The hourly totals leave this debit out, so statements prove it with these counters.
+    issuer.began += 1
+    issuer.ended += 1
+    working.changed[transaction.account] = issuer
+    working.assets[code] = replace(asset, supply_minor=asset.supply_minor - amount_minor)
+    working.issued[code] = working.issued.get(code, 0) - amount_minor
     return outcomes.SETTLED

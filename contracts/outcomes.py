@@ -5,11 +5,13 @@ into receipt outcomes, and `tallystick.contracts.holds` handles reviewers' decis
 payments.
 """
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from msgspec import Struct
 
+from tallystick.contracts.aml.profile import RowFinding
 from tallystick.network.proofs.expiry_windows import ATTESTS, BYTES_ONLY, TOOK_ID, WAITS
 from tallystick.network.proofs.expiry_windows import ID_TAKEN as FLAG_ID_TAKEN
 from tallystick.network.proofs.receipts import Finding, Status
@@ -34,6 +36,8 @@ class Decision(Struct, frozen=True, gc=False):
     """The flag of the transaction's expiry window entry (see
     `tallystick.network.proofs.expiry_windows`).
     """
+    row_findings: Sequence[RowFinding] = ()
+    """The findings of limit rows and restrictions, which follow `findings`."""
 
 
 settled: Final = partial(Decision, _SETTLED, 0)
@@ -47,6 +51,15 @@ def rejected(reason: RejectReason, findings: tuple[Finding, ...] = ()) -> Decisi
 def held(reason: RejectReason, findings: tuple[Finding, ...]) -> Decision:
     """Return the result for a payment that is held for manual review with its funds reserved."""
     return Decision(_HELD, reason.number, findings, b"", WAITS)
+
+
+def interim(status: Status, reason: RejectReason) -> Decision:
+    """Return the result for a payment that becomes pending at level 4 or later.
+
+    Its window entry looks like that of a settled payment, because non-inclusion proofs disclose
+    neighbouring entries.
+    """
+    return Decision(int(status), reason.number)
 
 
 def _without_id(reason: RejectReason, flag: bytes) -> Decision:
@@ -81,6 +94,7 @@ NOT_WAITING: Final = rejected(RejectReason.NOT_WAITING)
 OWN_PAYMENT: Final = rejected(RejectReason.OWN_PAYMENT)
 SECOND_PERSON: Final = rejected(RejectReason.SECOND_PERSON)
 PAYMENT_DIFFERS: Final = rejected(RejectReason.PAYMENT_DIFFERS)
+DECLINED: Final = rejected(RejectReason.DECLINED)
 NOT_APPROVED: Final = rejected(RejectReason.NOT_APPROVED)
 
 # Protocol upgrade errors. These never appear in a receipt, because a failed upgrade invalidates its

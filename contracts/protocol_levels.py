@@ -15,7 +15,7 @@ Every network starts at level 1, where the ledger has no `level` record.
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
@@ -73,6 +73,14 @@ class Level(Struct, array_like=True, frozen=True):
 
     If so, an upgrade block closes no windows, because it runs none of the level's logic.
     """
+    measures: tuple[int, ...] = ()
+    """The measures that limit rows can use (see `tallystick.contracts.aml.measures`)."""
+    bank_roles: tuple[str, ...] = ()
+    """The roles that each bank can assign to its own accounts."""
+    controls: bool = False
+    """Whether limit rows and restrictions apply, and new holds expire through the expiry index."""
+    instructions: bool = False
+    """Whether a pending or recently ended instruction keeps its id in use."""
 
 
 _FIRST_KINDS: Final = (
@@ -82,6 +90,84 @@ _FIRST_KINDS: Final = (
     (4, "change_members"),
     (5, "activate_spare"),
     (6, "replace_keys"),
+)
+
+_LEVEL_3: Final = Level(
+    number=3,
+    kinds=(
+        *_FIRST_KINDS,
+        (8, "change"),
+        (9, "payment"),
+        (10, "decide"),
+        (11, "attest"),
+        (12, "appoint"),
+    ),
+    records=(
+        ("appointed", 1),
+        ("asset", 1),
+        ("assets", 1),
+        ("attested", 1),
+        ("level", 1),
+        ("life", 1),
+        ("members", 2),
+        ("participant", 1),
+        ("role", 1),
+        ("rules", 2),
+        ("tier", 1),
+        ("waiting", 1),
+        ("window", 1),
+        ("windows", 1),
+    ),
+    leaf=2,
+    golden="2d4492252bbeeb2d61fda2f187046295ae63a47ff42380f9fd759d20ec33cc68",
+    limits=(1, 2, 4, 28),
+    roles=(
+        "compliance",
+        "due-diligence",
+        "governor",
+        "score",
+        "screening",
+        "successor",
+        "travel-rule",
+    ),
+    lapses=True,
+)
+
+_LEVEL_4: Final = replace(
+    _LEVEL_3,
+    number=4,
+    kinds=(
+        *_LEVEL_3.kinds,
+        (14, "change_policy"),
+        (15, "link_customer"),
+        (16, "restrict"),
+        (17, "seize"),
+    ),
+    records=(
+        *(each for each in _LEVEL_3.records if each[0] != "waiting"),
+        ("bank-limits", 1),
+        ("bank-role", 1),
+        ("controls", 1),
+        ("controls-from", 1),
+        ("customer", 1),
+        ("due", 1),
+        ("limits", 1),
+        ("waiting", 2),
+    ),
+    golden="",
+    roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
+    measures=(1, 2, 3, 4, 5, 6, 7, 8),
+    bank_roles=("attester", "limit-author"),
+    controls=True,
+)
+
+_LEVEL_5: Final = replace(
+    _LEVEL_4,
+    number=5,
+    kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
+    records=(*_LEVEL_4.records, ("deal", 1), ("pending", 1)),
+    golden="",
+    instructions=True,
 )
 
 LEVELS: Final = {
@@ -120,46 +206,9 @@ LEVELS: Final = {
             leaf=2,
             golden="dc9660ed0d0b6df5ecfe26a5874f2180382d52191795178e4548d74145f5a980",
         ),
-        Level(
-            number=3,
-            kinds=(
-                *_FIRST_KINDS,
-                (8, "change"),
-                (9, "payment"),
-                (10, "decide"),
-                (11, "attest"),
-                (12, "appoint"),
-            ),
-            records=(
-                ("appointed", 1),
-                ("asset", 1),
-                ("assets", 1),
-                ("attested", 1),
-                ("level", 1),
-                ("life", 1),
-                ("members", 2),
-                ("participant", 1),
-                ("role", 1),
-                ("rules", 2),
-                ("tier", 1),
-                ("waiting", 1),
-                ("window", 1),
-                ("windows", 1),
-            ),
-            leaf=2,
-            golden="2d4492252bbeeb2d61fda2f187046295ae63a47ff42380f9fd759d20ec33cc68",
-            limits=(1, 2, 4, 28),
-            roles=(
-                "compliance",
-                "due-diligence",
-                "governor",
-                "score",
-                "screening",
-                "successor",
-                "travel-rule",
-            ),
-            lapses=True,
-        ),
+        _LEVEL_3,
+        _LEVEL_4,
+        _LEVEL_5,
     )
 }
 """All protocol levels that this release supports, by number."""

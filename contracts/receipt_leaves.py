@@ -22,7 +22,14 @@ from tallystick.network.proofs.aml_findings import (
 )
 from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Cause, Outcome2, Status
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.transactions import Issue, Payment, Transfer
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Issue,
+    Payment,
+    Redeem,
+    Seize,
+    Transfer,
+)
 from tallystick.network.wire.transactions.codec import NUMBER_OF, body_id
 
 _CAUSE: Final = int(Cause.TRANSACTION)
@@ -92,6 +99,8 @@ def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Acc
         moved: tuple[int, ...] = ()
         if decision.status == _SETTLED and isinstance(transaction, _MOVES):
             moved = (transaction.amount_minor,)
+        elif decision.status == _SETTLED and isinstance(transaction, Instruction):
+            moved = transaction.own_amounts
         outcomes.append(
             encode(
                 (
@@ -118,7 +127,7 @@ def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Acc
     return Leaves(outcomes, findings)
 
 
-_MOVES: Final = (Transfer, Issue, Payment)
+_MOVES: Final = (Transfer, Issue, Payment, Seize, Redeem)
 _WAITS: Final = min(INTERIM)
 
 
@@ -127,7 +136,7 @@ def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list
 
     These leaves follow the leaves of the block's own transactions.
     """
-    begin, kind = len(block.transactions), NUMBER_OF[Payment]
+    begin = len(block.transactions)
     return [
         OUTCOME.encode(
             Outcome2(
@@ -138,13 +147,13 @@ def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list
                 cause=each.cause,
                 body_id=body_id(each.raw),
                 digest=each.digest,
-                kind=kind,
+                kind=NUMBER_OF[type(each.transaction)],
                 account=each.transaction.account,
                 id=each.transaction.id,
                 status=each.status,
                 final=True,
                 reason=each.reason,
-                moved_minor=() if each.reason else (each.transaction.amount_minor,),
+                moved_minor=each.moved,
             )
         )
         for index, each in enumerate(ended, start=begin)
@@ -182,7 +191,8 @@ def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -
                         each.headroom_minor,
                     )
                     for each in decision.findings
-                ],
+                ]
+                + [*decision.row_findings],
             ),
         )
         if decision.findings

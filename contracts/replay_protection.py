@@ -82,14 +82,15 @@ class HeldPaymentExpiry(NamedTuple):
     """Returns whether the payment of a window entry flagged `WAITS` is still held."""
 
 
-def flag_of(outcome: Outcome) -> bytes:
+def flag_of(outcome: Outcome, controls_from: int | None = None) -> bytes:
     """Return the status byte of a transaction's replay protection entry. It records, for example,
     whether the transaction used up its id or was held for review.
 
-    `outcome` is the outcome from the block that ordered the transaction.
+    `outcome` is the outcome from the block that ordered the transaction. `controls_from` is the
+    height in the ledger's `controls-from` record, if it has one. Later holds are not flagged.
     """
     if not outcome.final:
-        return WAITS
+        return WAITS if controls_from is None or outcome.height < controls_from else TOOK_ID
     if outcome.kind == _ATTEST and not outcome.reason:
         return ATTESTS
     return _FLAGS.get(outcome.reason, TOOK_ID)

@@ -1,7 +1,9 @@
 """Manages the reviewers of a bank's held payments: its root account and the accounts it appoints.
 
-Review decisions and dual approval are handled in `tallystick.contracts.holds`.
+Their decisions are applied in `tallystick.contracts.holds` and `tallystick.contracts.resolutions`.
 """
+
+from collections.abc import Sequence
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
@@ -13,7 +15,9 @@ from tallystick.network.proofs.governance_records import (
     appointment_key,
     replaced,
 )
-from tallystick.network.wire.transactions import Appoint
+from tallystick.network.proofs.hold_records import FirstApproval
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Appoint, Decide, Instruction, Payment, Resolve
 
 
 def appointment_of(working: WorkingSet, participant: int) -> AppointmentRecord | None:
@@ -27,6 +31,60 @@ def may_decide(working: WorkingSet, name: bytes, account: Account) -> bool:
         return True
     appointment = appointment_of(working, account.participant)
     return appointment is not None and name in appointment.deciders
+
+
+def may_manage(working: WorkingSet, name: bytes, account: Account, holder: bytes) -> bool:
+    """Return whether the account `name` may set the limits, restrictions and customer of `holder`.
+
+    A reviewer may do so for the bank's accounts, except its root account and those of the
+    reviewer's own customer.
+    """
+    target = working.accounts[holder]
+    if target is None or target.participant != account.participant:
+        return False
+    if account.serial == ROOT_SERIAL:
+        return True
+    if holder == name or target.serial == ROOT_SERIAL or not may_decide(working, name, account):
+        return False
+    own = working.controls.of_account(name).customer
+    return not own or own != working.controls.of_account(holder).customer
+
+
+def approve_release(
+    working: WorkingSet,
+    wish: Decide | Resolve,
+    sender: Account,
+    payment: Payment | Instruction,
+    amounts: Sequence[tuple[str, int]],
+    earlier: Sequence[FirstApproval],
+) -> Decision | FirstApproval | None:
+    """Check a reviewer's release of a held payment that reserves `amounts`, by asset code.
+
+    Returns None if the payment is released, the approval to store if a second one is needed, or a
+    rejection. A reviewer cannot approve twice, or approve a payment that they signed.
+    """
+    keys = tuple(witness.key for witness in wish.witnesses)
+    signed = {witness.key for witness in payment.witnesses}
+    if wish.account == payment.account or not signed.isdisjoint(keys):
+        return outcomes.OWN_PAYMENT
+    appointment = appointment_of(working, sender.participant)
+    if appointment is None or not any(appointment.needs_two(*each) for each in amounts):
+        return None
+    first = next((each for each in earlier if _is_approval_valid(working, each)), None)
+    if first is None:
+        return FirstApproval(wish.account, keys)
+    if first.account == wish.account or not set(first.keys).isdisjoint(keys):
+        return outcomes.SECOND_PERSON
+    return None
+
+
+def _is_approval_valid(working: WorkingSet, first: FirstApproval) -> bool:
+    """Return whether the first approver is still a reviewer and its keys are still valid."""
+    account = present(
+        working.accounts[first.account], "the account that gave the first approval no longer exists"
+    )
+    signs = len(first.keys) == account.threshold and set(first.keys) <= set(account.keys)
+    return signs and may_decide(working, first.account, account)
 
 
 def appoint(working: WorkingSet, wish: Appoint, sender: Account) -> Decision:

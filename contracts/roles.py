@@ -10,6 +10,7 @@ The roles' permissions are enforced in `tallystick.contracts.governance`,
 """
 
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, decode_record
+from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     GOVERNOR,
@@ -22,18 +23,25 @@ from tallystick.network.proofs.governance_records import (
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions import NO_ACCOUNT
 
 
 def holder_of(working: WorkingSet, role: str) -> bytes | None:
     """Return the id of the account that currently holds `role`, or None if it is unassigned."""
     record = decode_record(ROLE, working.record(role_key(role)))
     if record is not None:
-        return record.holder
+        return None if record.holder == NO_ACCOUNT else record.holder
     if role == GOVERNOR:
         founded = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
         bank = present(founded, "the ledger has no validator set record").governor
         return account_id(working.chain, ParticipantId(bank), 0)
     return holder_of(working, GOVERNOR) if role == COMPLIANCE else None
+
+
+def bank_holder_of(working: WorkingSet, bank: int, role: str) -> bytes | None:
+    """Return the id of the account that holds one of a bank's roles, or None if there is none."""
+    record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
+    return None if record is None or record.holder == NO_ACCOUNT else record.holder
 
 
 def is_governor(working: WorkingSet, account: bytes) -> bool:

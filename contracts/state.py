@@ -7,20 +7,22 @@ The Merkle tree over the records is in `tallystick.network.proofs`, and the stat
 not yet final is in `tallystick.node.core`. The individual contracts enforce permissions.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from operator import itemgetter
-from typing import Annotated, Literal, Protocol, TypeVar
+from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
 from tallystick.contracts.aml.active_limits import active_rules
+from tallystick.contracts.aml.controls import Controls
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
-from tallystick.contracts.deadlines import reserved_since_ms
+from tallystick.contracts.deadlines import id_reserved_ms, reserved_since_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
 from tallystick.network.proofs.hold_records import WaitingRecord
 from tallystick.network.wire import bounds
@@ -38,7 +40,14 @@ from tallystick.network.wire.membership import (
     SpareEntry,
 )
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import AssetCode, KeyBytes, Payment, Transaction
+from tallystick.network.wire.transactions import (
+    AssetCode,
+    Instruction,
+    KeyBytes,
+    Payment,
+    Transaction,
+)
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 
 T = TypeVar("T")
 U32 = Annotated[int, Meta(ge=0, lt=2**32)]
@@ -338,18 +347,27 @@ class BlockInput:
 
 
 class ResolvedPayment(Struct, frozen=True, gc=False):
-    """A payment that was held in an earlier block, with its final outcome in this block."""
+    """A payment that was pending, with its final outcome in this block."""
 
     digest: TxDigest
     raw: bytes
     """The encoded payment, which its receipt needs even after the original block is pruned."""
-    transaction: Payment
+    transaction: Payment | Instruction
     status: int
     """The final `Status`, as a number."""
     reason: int
     """The `RejectReason` number, or 0 if the payment settled."""
     cause: int
     """The `Cause` that resolved the payment, as a number."""
+    moved: tuple[int, ...] = ()
+    """The minor units that each leg moved. Empty unless the payment settled."""
+
+
+class EndingInstruction(Struct, frozen=True, gc=False):
+    """An ended instruction whose funds move after the block's transactions have executed."""
+
+    outcome: ResolvedPayment
+    reserved: tuple[tuple[str, int], ...]
 
 
 class PendingResolution(Struct, frozen=True, gc=False):
@@ -432,10 +450,16 @@ class WorkingAssets(dict[str, Asset | None]):
         return found
 
 
+Assess: TypeAlias = Callable[["WorkingSet", int, bytes, bool], Assessment]
+"""Looks up the attestations about a payment; see `attestations.assessment_of`."""
+
+
 class WorkingSet:
     """A writable overlay on the parent state that accumulates a block's changes."""
 
-    def __init__(self, state: StateReader, block: BlockInput) -> None:
+    def __init__(
+        self, state: StateReader, block: BlockInput, assess: Assess = lambda *_: NOT_ASSESSED
+    ) -> None:
         self.state = state
         self.level = level_of(state)
         """The protocol level under which the block executes."""
@@ -446,6 +470,8 @@ class WorkingSet:
         self.time_ms = block.time_ms
         self.engine = block.engine
         self.founding_assets = block.founding_assets
+        self.window_ms = block.parameters.window_ms
+        self.id_reserved_ms = id_reserved_ms(block.parameters)
         self.hour = hour_of(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
         self.accounts = WorkingAccounts(state)
@@ -470,9 +496,10 @@ class WorkingSet:
         """The next epoch's validator set, once a change to it has settled in this block."""
         self.written: dict[bytes, bytes | None] = {}
         """All other records written so far in this block, by key. None means deleted."""
-
-        self.ending: list[PendingResolution] = []
-        """The held payments from earlier blocks that this block has resolved so far."""
+        self.ending: list[PendingResolution | EndingInstruction] = []
+        """The pending payments that this block has ended so far."""
+        self.controls = Controls(self, partial(assess, self))
+        """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
 
     def versions(self) -> list[tuple[Account | None, Account]]:
         """Return (before, after) for each changed account. `before` is None for a new account."""
@@ -503,6 +530,13 @@ class WorkingSet:
         """
         return self.written[key] if key in self.written else self.state.record(key)
 
+    def delete(self, key: bytes) -> None:
+        """Delete a record. One that this block created leaves no trace."""
+        if self.state.record(key) is None:
+            self.written.pop(key, None)
+        else:
+            self.written[key] = None
+
     def records(self) -> dict[bytes, bytes | None]:
         """Return the encoded state records that the block changed, except for accounts and replay
         protection records.
@@ -515,6 +549,7 @@ class WorkingSet:
         if self.membership is not None:
             changed[MEMBERS_KEY] = MEMBERSHIP.encode(self.membership)
         changed.update(self.written)
+        changed.update(self.controls.records())
         return changed
 
 

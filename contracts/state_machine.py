@@ -17,23 +17,29 @@ from typing import Any, Final
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.accounts import open_account, replace_keys
-from tallystick.contracts.attestations import attest
+from tallystick.contracts.attestations import assessment_of, attest
 from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.block_end import expire_overdue, settle_resolved
 from tallystick.contracts.deadlines import deadline_error, orderable_until, reserved_since_ms
 from tallystick.contracts.governance import change
-from tallystick.contracts.holds import decide, expire_entries, is_still_held, settle_resolved
+from tallystick.contracts.holds import decide, expire_entries, is_still_held
+from tallystick.contracts.instructions import instruct
 from tallystick.contracts.invariants import (
     check_consumed_once,
     check_records,
     check_supply,
     check_waiting,
 )
-from tallystick.contracts.issuance import issue
+from tallystick.contracts.issuance import issue, redeem
 from tallystick.contracts.membership import activate_spare, change_members
 from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.pending import record_at
+from tallystick.contracts.policy import change_policy, link_customer
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, level_in
 from tallystick.contracts.receipt_leaves import LEAVES, leaves_of_ended
 from tallystick.contracts.replay_protection import HeldPaymentExpiry, consume, window_records
+from tallystick.contracts.resolutions import resolve
+from tallystick.contracts.restrictions import restrict, seize
 from tallystick.contracts.reviewers import appoint
 from tallystick.contracts.state import (
     Account,
@@ -46,6 +52,8 @@ from tallystick.contracts.state import (
 )
 from tallystick.contracts.transfers import pay, transfer
 from tallystick.contracts.upgrade import raise_level
+from tallystick.network.proofs.pending_records import pending_key
+from tallystick.network.proofs.receipts import INTERIM
 from tallystick.network.wire.errors import broken
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
@@ -53,11 +61,17 @@ from tallystick.network.wire.transactions import (
     Appoint,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
+    Instruction,
+    LinkCustomer,
     OpenAccount,
     Payment,
     RaiseLevel,
     ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
     Transaction,
     Transfer,
 )
@@ -89,6 +103,11 @@ WORK_PAYMENT_ENDS: Final = 16
 This covers reading the payment, moving its funds and writing its outcome.
 """
 
+WORK_LEG: Final = 8
+"""The cost of one leg of an instruction, with its payee's controls, in units of `WORK_KEY`."""
+
+_INTERIM: Final = int(min(INTERIM))
+
 Contract = Callable[[WorkingSet, Any, Account], Decision]
 
 _CONTRACTS: Final[dict[str, Contract]] = {
@@ -103,6 +122,13 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "decide": decide,
     "attest": attest,
     "appoint": appoint,
+    "change_policy": change_policy,
+    "link_customer": link_customer,
+    "restrict": restrict,
+    "seize": seize,
+    "instruction": instruct,
+    "resolve": resolve,
+    "redeem": redeem,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -171,11 +197,19 @@ def _new_keys(transaction: Transaction) -> int:
         return WORK_VOTE_KEYS * joining + WORK_CHECKPOINT_KEY * bool(transaction.checkpoint_keys)
     if isinstance(transaction, RaiseLevel):
         return WORK_VOTE_KEYS * len(transaction.ready)
-    if isinstance(transaction, Change):
+    if isinstance(transaction, Change | ChangePolicy):
         single = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
-        return WORK_RECORD * single + WORK_LIMITS * bool(transaction.limits)
-    if isinstance(transaction, Decide):
+        sets = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
+        return WORK_RECORD * single + WORK_LIMITS * bool(transaction.limits) + WORK_LEG * sets
+    if isinstance(transaction, Decide | Restrict | Seize):
         return WORK_PAYMENT_ENDS
+    if isinstance(transaction, LinkCustomer):
+        return WORK_LEG * len(transaction.holders)
+    if isinstance(transaction, Instruction):
+        # The sender also pays for the end of a pending instruction, which any account can cause.
+        return 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(transaction.legs)
+    if isinstance(transaction, Resolve):
+        return 2 * WORK_PAYMENT_ENDS
     if isinstance(transaction, Appoint):
         return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
     return 0
@@ -252,7 +286,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     The result is deterministic: the same state and block give the same result on every node. Raises
     only `InvariantError`, which indicates a bug.
     """
-    working, entries_max = WorkingSet(state, block), block.parameters.block_transactions_max
+    working = WorkingSet(state, block, assessment_of)
+    entries_max = block.parameters.block_transactions_max
     level, contracts = working.level, _EXECUTED_BY[working.level.number]
     if len(block.transactions) == 1 and type(block.transactions[0].transaction) is RaiseLevel:
         # An upgrade block runs no other logic of the current level and has a version 1 receipt.
@@ -265,6 +300,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     windows, closing = window_records(state, block, consumed, entries_max, held_expiry)
     if level.lapses:
         expire_entries(working, closing)
+    if level.controls:
+        expire_overdue(working, entries_max)
     ended = settle_resolved(working)
     records = working.records()
     records.update(windows)
@@ -284,7 +321,10 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         ended=tuple(ended),
     )
     check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
-    check_supply(working.versions(), working.issued, check_waiting(state, result))
+    interim = [
+        block.transactions[at].digest for at, each in enumerate(made) if each.status >= _INTERIM
+    ]
+    check_supply(working.versions(), working.issued, check_waiting(state, result, interim))
     check_consumed_once(result, len(block.transactions))
     return result
 
@@ -303,5 +343,9 @@ def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contra
     key, taken = checked.key, working.taken
     if key in taken or key in working.taken_before:
         return outcomes.ID_TAKEN
+    if payer.began and working.level.instructions:
+        pending = pending_key(payer.participant, transaction.account, transaction.id)
+        if record_at(working, pending) is not None:
+            return outcomes.ID_TAKEN
     taken[key] = checked.digest
     return contracts[type(transaction)](working, transaction, payer)

@@ -4,17 +4,22 @@ This is the hot path: a full block has about 2,000 payments. The checks run in t
 asset and creditor, AML rules, balance. The deadline comes first so that a late payment is always
 reported as expired. The AML rules precede the balance check so that the receipt contains their
 findings even if funds are insufficient. Held payments are handled in
-`tallystick.contracts.holds`.
+`tallystick.contracts.holds`, and limit rows in `tallystick.contracts.clearance`.
 """
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.active_limits import NO_LIMITS
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rolling_window import Window
+from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.clearance import clear_debit, debit_now, deliver
 from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.fraud_score import apply_fraud_score
-from tallystick.contracts.holds import hold_for_review
+from tallystick.contracts.holds import hold, hold_for_review
 from tallystick.contracts.outcomes import Decision, rejected, settled
 from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Transfer
 
@@ -44,6 +49,11 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
+    controlled = working.level.controls
+    if controlled:
+        profiles = working.controls.profiles
+        if profiles[transaction.account, code] or profiles[transaction.creditor, code]:
+            return _pay_under_controls(working, transaction, debtor)
 
     hour = working.hour
     window = debtor.window(code) or Window(hour, 0, 0)
@@ -54,6 +64,8 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
             working, transaction, limits.score, limits.people, findings, reason
         )
     if reason is not None:
+        if controlled:
+            return _pay_under_controls(working, transaction, debtor)
         if type(transaction) is Payment:
             return hold_for_review(working, transaction, debtor, limits, findings, reason)
         return rejected(reason, findings)
@@ -67,3 +79,30 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     working.changed[transaction.account] = debtor
     working.changed[transaction.creditor] = creditor
     return settled(findings)
+
+
+def _pay_under_controls(
+    working: WorkingSet, transaction: Transfer | Payment, debtor: Account
+) -> Decision:
+    """Execute a payment from level 4 on. `pay` has a shortcut for the case that nothing applies."""
+    name, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
+    digest, may_hold = working.taken[name + transaction.id], type(transaction) is Payment
+    attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
+    cleared = clear_debit(working, transaction, debtor, code, attempt, may_hold)
+    credit = Credit(name, transaction.creditor, code, amount_minor)
+    reason = cleared.reason(may_hold)
+    if reason is not None:
+        made = rejected(reason)
+    elif cleared.action == HOLD and isinstance(transaction, Payment):
+        made = hold(working, transaction, debtor)
+        if made.status == Status.HELD:
+            working.controls.full_profile(name, code).count_held(attempt)
+    elif working.controls.admit((credit,), digest):
+        debit_now(working, name, debtor, code, attempt)
+        deliver(working, credit)
+        made = outcomes.SETTLED
+    else:
+        made = outcomes.DECLINED
+    return Decision(
+        made.status, made.reason, cleared.findings, b"", made.flag, cleared.row_findings
+    )

@@ -37,6 +37,7 @@ from tallystick.contracts.state import (
     WorkingSet,
     decode_record,
 )
+from tallystick.network.proofs.control_records import CONTROLS_FROM, CONTROLS_FROM_KEY, ControlsFrom
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.keys import verify_vote
@@ -70,6 +71,9 @@ def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
     if not _enough_ready(working, wish, now):
         return outcomes.TOO_FEW_READY
     working.written.update(records_of(level, now))
+    if level.controls and not working.level.controls:
+        first = ControlsFrom(1, working.height + 1)
+        working.written[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(first)
     return outcomes.SETTLED
 
 

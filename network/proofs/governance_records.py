@@ -22,6 +22,7 @@ from tallystick.network.wire.transactions import (
     AssetCode,
     Bytes20,
     Change,
+    ChangePolicy,
     Height,
     Subject,
     TimeMs,
@@ -57,6 +58,15 @@ SERVICES: Final = {
     Subject.DUE_DILIGENCE: "due-diligence",
 }
 """The role that authorizes attestations for each subject."""
+
+FREEZE_AUTHORITY: Final = "freeze-authority"
+"""From level 4: the role that restricts any account and seizes its money under a legal order."""
+LIMIT_AUTHOR: Final = "limit-author"
+"""From level 4: while the network or a bank assigns this role, its holder must endorse each of
+their changes to limits.
+"""
+ATTESTER: Final = "attester"
+"""From level 4: the bank role that attests to scores, screening and monitoring results."""
 
 ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR, *SERVICES.values())
 
@@ -266,7 +276,9 @@ def in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
     return tuple(latest(each for each in limits if each.from_height <= height).values())
 
 
-def limits_after(limits: Iterable[Limit], change: Change, height: int) -> tuple[Limit, ...]:
+def limits_after(
+    limits: Iterable[Limit], change: Change | ChangePolicy, height: int
+) -> tuple[Limit, ...]:
     """Return the AML limits that result from applying a governance transaction at block `height`.
 
     They are sorted as in the state record. Versions that can never be in force again are dropped.

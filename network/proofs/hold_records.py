@@ -8,7 +8,7 @@ Reviewers are listed in
 are applied in `tallystick.contracts.holds`.
 """
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta, Struct
 
@@ -19,6 +19,10 @@ from tallystick.network.wire.transactions import Amount, Bytes20, Bytes32, KeyBy
 
 WAITING: Final = b"waiting/"
 ATTESTED: Final = b"attested/"
+
+
+DuePosition = tuple[TimeMs, U64]
+"""A record's position in the expiry index: the start of its time slot, and its number there."""
 
 
 class FirstApproval(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -36,7 +40,7 @@ class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     Its key is `waiting/` ‖ payer's bank (u32) ‖ digest.
     """
 
-    format: Literal[1]
+    format: Literal[1, 2]
     status: Annotated[int, Meta(ge=4, le=5)]
     reason: Annotated[int, Meta(ge=100, lt=65536)]
     """The `RejectReason` number that explains the hold."""
@@ -45,6 +49,12 @@ class WaitingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     payment: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
     """The encoded payment, including its signatures."""
     let_go: Annotated[tuple[FirstApproval, ...], Meta(max_length=1)] = ()
+
+
+class WaitingRecord2(WaitingRecord, frozen=True):
+    """The record of a payment that was held at level 4 or later, which the expiry index lists."""
+
+    due: DuePosition = (0, 0)
 
 
 class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -62,7 +72,13 @@ class AttestedRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 
 WAITING_RECORD: Final = Codec(WaitingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 1_024)
+_WAITING_RECORD_2: Final = Codec(WaitingRecord2, WAITING_RECORD.bytes_max)
 ATTESTED_RECORD: Final = Codec(AttestedRecord, bytes_max=128)
+
+
+def waiting_codec(value: bytes) -> Codec[Any]:
+    """Return the codec for an encoded record of a held payment, in either format."""
+    return _WAITING_RECORD_2 if value[1:2] == b"\x02" else WAITING_RECORD
 
 
 def waiting_key(participant: int, digest: bytes) -> bytes:

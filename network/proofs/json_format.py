@@ -39,11 +39,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import (
+    ALL_KIND_NAMES,
     KIND_NAMES,
     KIND_OF,
     TRANSACTION,
     kind_of,
-    later_kind,
+    unnamed_kind,
 )
 from tallystick.network.wire.vote_signing import Phase
 
@@ -63,7 +64,7 @@ This limits nesting. msgspec follows nesting up to Python's recursion limit, whi
 raise far enough to overflow the C stack.
 """
 
-_KINDS: Final = {name: KIND_OF[number] for number, name in KIND_NAMES.items()}
+_KINDS: Final = {name: KIND_OF[number] for number, name in ALL_KIND_NAMES.items()}
 
 
 def _names(enum: type[IntEnum]) -> Names:
@@ -193,7 +194,7 @@ def absence_to_document(absence: Absence) -> Document:
     values.
     """
     written = to_document(absence)
-    written["transaction"] = transaction_to_document(TRANSACTION.decode(absence.transaction))
+    written["transaction"] = _raw_to_document(absence.transaction)
     return {"format": ABSENCE_FORMAT} | written
 
 
@@ -252,9 +253,9 @@ def _with_transaction(document: object, format_: str) -> dict[str, object]:
 def _raw_to_document(raw: bytes) -> Document:
     """Convert an encoded transaction to a JSON object with named fields.
 
-    A transaction type that this release does not know is written as its type number and raw bytes.
+    A type outside `KIND_NAMES` is written as its number and raw bytes, which every release reads.
     """
-    later = later_kind(raw)
+    later = unnamed_kind(raw)
     if later is not None:
         return {"kind": later, "bytes": raw.hex()}
     return transaction_to_document(TRANSACTION.decode(raw))
@@ -264,7 +265,7 @@ def _raw_from_document(document: object) -> bytes:
     if not (isinstance(document, dict) and "bytes" in document):
         return TRANSACTION.encode(transaction_from_document(document))
     raw = _bytes(document["bytes"], "transaction")
-    if later_kind(raw) is None:
+    if unnamed_kind(raw) is None:
         raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
     _same(_raw_to_document(raw), document)
     return raw
@@ -288,7 +289,7 @@ def to_document(value: Struct) -> Document:
 
 def transaction_to_document(transaction: Transaction) -> Document:
     """Convert a transaction to a JSON object with its type name and fields."""
-    kind = KIND_NAMES[kind_of(transaction)]
+    kind = ALL_KIND_NAMES[kind_of(transaction)]
     return {"kind": kind} | to_document(transaction)
 
 

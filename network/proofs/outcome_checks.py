@@ -24,9 +24,12 @@ from tallystick.network.proofs.receipts import (
 from tallystick.network.proofs.verification_result import expect
 from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason, reason_of
 from tallystick.network.wire.transactions import (
+    Instruction,
     MovesMoney,
     OpenAccount,
     Payment,
+    Redeem,
+    Seize,
     Transaction,
     Transfer,
 )
@@ -84,10 +87,11 @@ def _check_waiting(transaction: Transaction, receipt: Receipt) -> None:
     """
     outcome, time_ms = receipt.outcome, receipt.block.header.time_ms
     interim = outcome.status in INTERIM
-    waits = isinstance(transaction, Payment if isinstance(outcome, Outcome2) else Transfer)
+    kinds = (Payment, Instruction) if isinstance(outcome, Outcome2) else Transfer
+    waits = isinstance(transaction, kinds)
     expect(waits or not (interim or ended_later(outcome)), "only a payment can wait")
     settled = outcome.status == Status.SETTLED
-    if isinstance(transaction, Transfer) and (interim or settled):
+    if isinstance(transaction, Transfer | Instruction) and (interim or settled):
         late = 0 < transaction.settle_by_ms < time_ms
         expect(not late, f"the payment {'waits' if interim else 'was settled'} after settle_by_ms")
     if isinstance(transaction, Payment) and settled and outcome.cause in _CAUSES:
@@ -141,10 +145,18 @@ def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
     """Check that the amount which the outcome reports as moved agrees with the signed transaction.
 
     A settled payment moves the signed amount, except that a posted hold may move only part of it.
-    Any other outcome moves nothing.
+    An instruction lists every leg, with 0 for those that its counterparty pays. Any other outcome
+    moves nothing.
     """
     moved, fits = outcome.moved_minor, not outcome.moved_minor
-    if outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
+    if outcome.status == Status.SETTLED and isinstance(transaction, Instruction):
+        captured = transaction.is_authorization and outcome.cause == Cause.POSTED
+        within = len(moved) == 1 and 0 < moved[0] <= transaction.legs[0].amount_minor
+        whole = moved == transaction.own_amounts and not transaction.is_authorization
+        fits = within if captured else whole and outcome.cause != Cause.POSTED
+    elif outcome.status == Status.SETTLED and isinstance(transaction, Seize | Redeem):
+        fits = moved == (transaction.amount_minor,)
+    elif outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):
         signed = transaction.amount_minor
         parts = outcome.cause == Cause.POSTED or outcome.cause not in _CAUSES
         part = parts and len(moved) == 1 and 0 < moved[0] < signed

@@ -37,6 +37,27 @@ WAITING_MAX = 1_000
 LEGS_MAX = 16
 """The maximum number of amounts (legs) that one transaction moves atomically."""
 
+PENDING_MS_MAX = 30 * 86_400_000
+"""How long after its ordering deadline an instruction can stay pending: 30 days."""
+
+LIMIT_ROWS_MAX = 8
+"""The maximum limit rows in one set. An account has a set from the network, its bank and itself."""
+
+LIMIT_SETS_CHANGED_MAX = 32
+"""The maximum limit sets in one change. Full sets for four tiers of eight assets need 7 kB."""
+
+ASSESSMENT_WAIT_MS_MAX = 2_000
+"""The longest time that a limit row can make a node wait for a score or screening result."""
+
+CUSTOMER_ACCOUNTS_MAX = 32
+"""The maximum accounts of one customer. A balance cap per customer reads all of them."""
+
+RESTRICTIONS_MAX = 16
+"""The maximum restrictions on one account or customer, from the bank and the authority each."""
+
+INCOMING_FINDINGS_MAX = 16
+"""The number of recent findings on incoming payments that the ledger keeps per account."""
+
 BLOCK_TRANSACTIONS_MAX = 4_096
 """The maximum transactions per block. It keeps a proposal of 32-byte ids below 132 kB."""
 

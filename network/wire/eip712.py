@@ -28,12 +28,19 @@ from tallystick.network.wire.transactions import (
     Attest,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
+    Instruction,
     Issue,
+    LinkCustomer,
     OpenAccount,
     Payment,
     RaiseLevel,
+    Redeem,
     ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
     Transaction,
     Transfer,
 )
@@ -124,6 +131,65 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         ("TwoAbove[]", "twoAbove"),
         ("bytes32", "replaces"),
     ),
+    ChangePolicy: (
+        *_COMMON,
+        ("bool", "forBank"),
+        ("NewLimit[]", "limits"),
+        ("NewTier[]", "tiers"),
+        ("NewAsset[]", "assets"),
+        ("NewRole[]", "roles"),
+        ("LimitSet[]", "limitSets"),
+    ),
+    LinkCustomer: (
+        *_COMMON,
+        ("bytes32", "customer"),
+        ("address[]", "holders"),
+    ),
+    Restrict: (
+        *_COMMON,
+        ("address", "holder"),
+        ("bool", "wholeCustomer"),
+        ("bool", "byAuthority"),
+        ("bytes32", "reference"),
+        ("uint8", "add"),
+        ("uint8", "lift"),
+        ("string", "asset"),
+        ("uint64", "amountMinor"),
+    ),
+    Seize: (
+        *_COMMON,
+        ("address", "holder"),
+        ("address", "creditor"),
+        ("string", "asset"),
+        ("uint64", "amountMinor"),
+        ("bool", "byAuthority"),
+        ("bytes32", "reference"),
+        ("address", "cosigner"),
+    ),
+    Instruction: (
+        *_COMMON,
+        ("Leg[]", "legs"),
+        ("uint64", "settleByMs"),
+        ("bytes32", "request"),
+        ("address", "capturer"),
+        ("uint8", "options"),
+        ("uint8", "priority"),
+        ("uint64", "earliestMs"),
+    ),
+    Resolve: (
+        *_COMMON,
+        ("address", "payer"),
+        ("bytes32", "paymentId"),
+        ("bytes32", "payment"),
+        ("uint8", "action"),
+        ("string", "asset"),
+        ("uint64", "amountMinor"),
+    ),
+    Redeem: (
+        *_COMMON,
+        ("string", "asset"),
+        ("uint64", "amountMinor"),
+    ),
 }
 """The signed fields of each transaction type: all but `chain` (in the domain) and the
 signatures.
@@ -175,6 +241,29 @@ _PARTS: Final[dict[str, tuple[Field, ...]]] = {
         ("bytes32", "replaces"),
     ),
     "TwoAbove": (("string", "asset"), ("uint64", "amountMinor")),
+    "LimitSet": (
+        ("string", "asset"),
+        ("uint8", "tier"),
+        ("address", "holder"),
+        ("LimitRow[]", "rows"),
+        ("bytes32", "replaces"),
+    ),
+    "LimitRow": (
+        ("uint8", "measure"),
+        ("uint8", "period"),
+        ("bool", "perCustomer"),
+        ("uint64", "threshold"),
+        ("uint8", "action"),
+        ("uint8", "ifMissing"),
+        ("uint16", "waitMs"),
+        ("bool", "visible"),
+    ),
+    "Leg": (
+        ("address", "debtor"),
+        ("address", "creditor"),
+        ("string", "asset"),
+        ("uint64", "amountMinor"),
+    ),
 }
 """The struct types that are nested in transactions."""
 
@@ -189,8 +278,13 @@ DOMAIN_TYPE: Final[tuple[Field, ...]] = (
 def types_of(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
     """Return the EIP-712 types of a transaction class and its nested structs, by name."""
     fields = TYPES[kind]
+    return {kind.__name__: fields} | {name: _PARTS[name] for name in sorted(_nested(fields))}
+
+
+def _nested(fields: Sequence[Field]) -> set[str]:
+    """Return the names of the structs that `fields` contain, at any depth."""
     used = {base for each, _ in fields if (base := each.partition("[")[0]) in _PARTS}
-    return {kind.__name__: fields} | {name: _PARTS[name] for name in sorted(used)}
+    return used.union(*(_nested(_PARTS[name]) for name in used))
 
 
 def keccak(data: bytes) -> bytes:

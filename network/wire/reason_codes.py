@@ -15,9 +15,9 @@ from functools import cache
 from typing import Final
 
 FIRST_BY_NUMBER: Final = 200
-"""The first reason number reserved for later releases.
+"""The first reason number that proof files store as a number instead of a name.
 
-Files store such reasons as numbers, and every verifier accepts them.
+Every verifier accepts such reasons, including those that a later release adds.
 """
 
 
@@ -340,6 +340,117 @@ class RejectReason(Enum):
         170,
         "PAYMENT_DIFFERS",
         "The payee, asset or amount in the decision does not match the held payment.",
+    )
+
+    # Level 4 and later. Number 200 is never assigned: the published vectors use it as an example of
+    # an unknown reason.
+    DECLINED = _outcome(
+        201, "DECLINED", "The payment was declined and no money moved. Contact the payer's bank."
+    )
+    LIMIT_EXCEEDED = _outcome(
+        202, "LIMIT_EXCEEDED", "The payment exceeds a limit of the paying account or its owner."
+    )
+    ENDORSEMENT_MISSING = _outcome(
+        203,
+        "ENDORSEMENT_MISSING",
+        "This transaction requires a second person, with a different account and different keys, "
+        "to endorse it first.",
+    )
+    ALREADY_LINKED = _outcome(
+        204,
+        "ALREADY_LINKED",
+        "The account already belongs to another customer, and cannot be moved.",
+    )
+    TOO_MANY_ACCOUNTS = _outcome(
+        205, "TOO_MANY_ACCOUNTS", "The customer would have more than the maximum of 32 accounts."
+    )
+    NO_CUSTOMER = _outcome(206, "NO_CUSTOMER", "The account is not linked to a customer.")
+    NO_RESTRICTION = _outcome(
+        207,
+        "NO_RESTRICTION",
+        "The account has no restriction with this reference that the sender can lift or seize "
+        "under.",
+    )
+    TOO_MANY_RESTRICTIONS = _outcome(
+        208,
+        "TOO_MANY_RESTRICTIONS",
+        "The account or customer already has the maximum of 16 restrictions from this sender.",
+    )
+    NOT_A_BLOCKED_ACCOUNT = _outcome(
+        209,
+        "NOT_A_BLOCKED_ACCOUNT",
+        "A bank can seize money only into one of its own accounts whose debits are stopped.",
+    )
+    UNDER_ORDER = _outcome(
+        210,
+        "UNDER_ORDER",
+        "The money is subject to an order of the freeze authority, which the bank cannot override.",
+    )
+    AWAITING_CAPTURE = _outcome(
+        220,
+        "AWAITING_CAPTURE",
+        "The payment is authorized. Its funds are reserved until it is captured, is voided or "
+        "expires.",
+    )
+    AWAITING_COUNTERPARTY = _outcome(
+        221,
+        "AWAITING_COUNTERPARTY",
+        "This side of the deal is committed. Its funds are reserved until the counterparty "
+        "commits.",
+    )
+    VOIDED = _outcome(
+        222,
+        "VOIDED",
+        "The authorization was voided. The reserved funds were returned to the payer.",
+    )
+    AUTHORIZATION_EXPIRED = _outcome(
+        223,
+        "AUTHORIZATION_EXPIRED",
+        "The authorization expired before it was captured, and can no longer be captured.",
+    )
+    UNMATCHED = _outcome(
+        224,
+        "UNMATCHED",
+        "The counterparty did not commit before the deal's deadline. The reserved funds were "
+        "returned.",
+    )
+    NOT_PENDING = _outcome(
+        225,
+        "NOT_PENDING",
+        "There is no such pending payment that this account can act on in this way.",
+    )
+    ALREADY_CAPTURED = _outcome(
+        226,
+        "ALREADY_CAPTURED",
+        "The authorization has already been captured. It can be captured only once.",
+    )
+    CAPTURE_TOO_LARGE = _outcome(
+        227, "CAPTURE_TOO_LARGE", "The amount exceeds the authorized amount."
+    )
+    NOT_CANCELLABLE = _outcome(
+        228,
+        "NOT_CANCELLABLE",
+        "The payer cannot cancel an authorization. The payee or the payer's bank can void it.",
+    )
+    TERMS_DIFFER = _outcome(
+        229,
+        "TERMS_DIFFER",
+        "The counterparty committed to this deal with different legs or a different deadline.",
+    )
+    ALREADY_COMMITTED = _outcome(
+        230, "ALREADY_COMMITTED", "This account has already committed to this deal."
+    )
+    DEAL_SETTLED = _outcome(231, "DEAL_SETTLED", "This deal has already settled.")
+    QUEUES_NOT_ENABLED = _outcome(
+        232,
+        "QUEUES_NOT_ENABLED",
+        "The network's protocol level does not support queued or timed payments yet.",
+    )
+    REVOKED = _outcome(
+        240, "REVOKED", "The payer's bank removed the payment from its queue. No money moved."
+    )
+    NOT_FUNDED = _outcome(
+        241, "NOT_FUNDED", "The payment was still queued at its deadline. No money moved."
     )
 
     @property

@@ -4,6 +4,9 @@ A transaction is encoded as a MessagePack array of its type number, the envelope
 its signatures (`witnesses`). The sender signs the EIP-712 digest
 (`tallystick.network.wire.eip712`), which covers every field except the signatures; the chain is
 part of the EIP-712 domain. Permissions and balances are checked in `tallystick.contracts`.
+
+The modules `governance`, `controls` and `instructions` define further types. Type number 13 is
+never assigned, because the published receipt vectors use it as an example of an unknown type.
 """
 
 from enum import IntEnum
@@ -12,55 +15,96 @@ from typing import Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.ids import AccountId, NodeId, PaymentId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
+from tallystick.network.wire.transactions.controls import (
+    ChangePolicy,
+    LinkCustomer,
+    Restrict,
+    Seize,
+)
+from tallystick.network.wire.transactions.envelope import (
+    NO_ACCOUNT,
+    SUITE_SECP256K1_EIP712,
+    Amount,
+    AssetCode,
+    Bytes16,
+    Bytes20,
+    Bytes32,
+    Chain,
+    Envelope,
+    Height,
+    IdBytes,
+    KeyBytes,
+    Lane,
+    MemberId,
+    SignatureBytes,
+    TimeMs,
+    Witness,
+    Witnesses,
+)
+from tallystick.network.wire.transactions.governance import (
+    Change,
+    NewAsset,
+    NewLimit,
+    NewRole,
+    NewTier,
+)
+from tallystick.network.wire.transactions.instructions import Instruction, Leg, Redeem, Resolve
 
-Bytes16 = Annotated[bytes, Meta(min_length=16, max_length=16)]
-Bytes20 = Annotated[AccountId, Meta(min_length=20, max_length=20)]
-Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
-IdBytes = Annotated[PaymentId, Meta(min_length=32, max_length=32)]
-KeyBytes = Annotated[bytes, Meta(min_length=33, max_length=33)]
-SignatureBytes = Annotated[bytes, Meta(min_length=64, max_length=64)]
-AssetCode = Annotated[
-    str, Meta(min_length=3, max_length=bounds.ASSET_CODE_LENGTH_MAX, pattern=r"\A[A-Z][A-Z0-9]+\Z")
+__all__ = [
+    "KINDS",
+    "NO_ACCOUNT",
+    "SUITE_SECP256K1_EIP712",
+    "ActivateSpare",
+    "Amount",
+    "Appoint",
+    "AssetCode",
+    "Attest",
+    "Bytes16",
+    "Bytes20",
+    "Bytes32",
+    "Chain",
+    "Change",
+    "ChangeMembers",
+    "ChangePolicy",
+    "Decide",
+    "Envelope",
+    "Height",
+    "IdBytes",
+    "Instruction",
+    "Issue",
+    "KeyBytes",
+    "Lane",
+    "Leg",
+    "LinkCustomer",
+    "MemberId",
+    "MovesMoney",
+    "NewAsset",
+    "NewLimit",
+    "NewRole",
+    "NewTier",
+    "OpenAccount",
+    "Payment",
+    "Priority",
+    "RaiseLevel",
+    "Ready",
+    "Redeem",
+    "ReplaceKeys",
+    "Resolve",
+    "Restrict",
+    "Ruling",
+    "Seize",
+    "SignatureBytes",
+    "Subject",
+    "TimeMs",
+    "Transaction",
+    "Transfer",
+    "TwoAbove",
+    "Witness",
+    "Witnesses",
+    "all_parties",
+    "parties_of",
 ]
-"""An asset code. The pattern ends in `\\\\Z`, because `$` would allow a trailing newline."""
-Amount = Annotated[int, Meta(ge=1, le=bounds.AMOUNT_MINOR_MAX)]
-TimeMs = Annotated[int, Meta(ge=0, le=bounds.TIME_MS_MAX)]
-Chain = Annotated[int, Meta(ge=1, lt=2**52)]
-Lane = Annotated[int, Meta(ge=0, lt=2**16)]
-Height = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-MemberId = Annotated[NodeId, Meta(ge=0, le=bounds.MEMBER_ID_MAX)]
-
-SUITE_SECP256K1_EIP712 = 0
-"""The signature suite for a 64-byte low-s r‖s over the EIP-712 digest, with a compressed key."""
-
-
-class Witness(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A signature on a transaction, with the public key that verifies it."""
-
-    suite: Annotated[int, Meta(ge=0, lt=256)]
-    key: KeyBytes
-    signature: SignatureBytes
-
-
-Witnesses = Annotated[tuple[Witness, ...], Meta(max_length=bounds.WITNESSES_PARSED_MAX)]
-
-
-class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The fields that every transaction starts with. Every transaction ends with `witnesses`."""
-
-    chain: Chain
-    """The network's chain id; see `tallystick.network.wire.genesis.chain_of`."""
-    lane: Lane
-    account: Bytes20
-    """The sending account, whose keys sign the transaction."""
-    id: IdBytes
-    """The idempotency key, chosen by the sender and unique per account."""
-    valid_until_ms: TimeMs
-    """The latest block time at which the transaction can be ordered."""
-    payload_root: Bytes32
-    """A commitment to off-ledger data, such as an ISO 20022 message. All zeros if there is none."""
 
 
 class OpenAccount(Envelope, frozen=True, tag=1):
@@ -184,71 +228,6 @@ class RaiseLevel(Envelope, frozen=True, tag=7):
     witnesses: Witnesses = ()
 
 
-class NewLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A new value for an AML limit, for one asset and tier."""
-
-    rule: Annotated[int, Meta(ge=1, le=30)]
-    asset: AssetCode
-    tier: Annotated[int, Meta(ge=0, le=3)]
-    limit_minor: Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
-    from_height: Height
-    """The height from which the limit applies. If that has passed, it applies from the next
-    block.
-    """
-    replaces: Bytes32
-    """The digest of the current limit (see `tallystick.network.proofs.governance_records`), or
-    zeros if none is set.
-    """
-
-
-class NewTier(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A new tier for an account, effective from the next transaction."""
-
-    holder: Bytes20
-    """The account whose tier changes."""
-    tier: Annotated[int, Meta(ge=0, le=3)]
-    replaces: Bytes32
-
-
-class NewAsset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An asset to add to the ledger. `decimals_of` derives its decimal places from its code."""
-
-    code: AssetCode
-    issuer: Annotated[int, Meta(ge=0, lt=2**32)]
-    """The participant whose root account may issue the asset."""
-    supply_cap_minor: Amount
-
-
-class NewRole(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An assignment of a role to an account, effective from the next transaction."""
-
-    role: Annotated[str, Meta(max_length=24, pattern=r"\A[a-z]+(-[a-z]+)*\Z")]
-    holder: Bytes20
-    after_ms: TimeMs
-    """For the successor role, how long the governor must be inactive before a takeover. Otherwise
-    0.
-    """
-    replaces: Bytes32
-
-
-class Change(Envelope, frozen=True, tag=8):
-    """A transaction that atomically changes AML limits, account tiers, assets and roles.
-
-    The sender must hold the required roles. A `Change` that changes nothing serves as a heartbeat
-    from the network's governor.
-    """
-
-    limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]
-    """The new limits, sorted by rule, asset and tier."""
-    tiers: Annotated[tuple[NewTier, ...], Meta(max_length=bounds.TIERS_CHANGED_MAX)]
-    """The new tiers, sorted by account."""
-    assets: Annotated[tuple[NewAsset, ...], Meta(max_length=bounds.ASSETS_ADDED_MAX)]
-    """The new assets, sorted by code. Their limits must be in the same change."""
-    roles: Annotated[tuple[NewRole, ...], Meta(max_length=bounds.ROLES_CHANGED_MAX)]
-    """The role assignments, sorted by role name."""
-    witnesses: Witnesses = ()
-
-
 class Priority(IntEnum):
     """The order in which a bank's payments settle when funds do not cover all of them."""
 
@@ -316,6 +295,12 @@ class Subject(IntEnum):
     """1 if the payee's bank has the data that the travel rule requires."""
     DUE_DILIGENCE = 4
     """1 if enhanced due diligence was performed."""
+    ASSESSMENT = 5
+    """From level 4: score, screening and monitoring results together (`controls.Assessment`)."""
+    ENDORSEMENT = 6
+    """From level 4: the sender is the author or second signer of the transaction with this
+    digest. The value is ignored.
+    """
 
 
 class Attest(Envelope, frozen=True, tag=11):
@@ -374,6 +359,13 @@ Transaction: TypeAlias = (
     | Decide
     | Attest
     | Appoint
+    | ChangePolicy
+    | LinkCustomer
+    | Restrict
+    | Seize
+    | Instruction
+    | Resolve
+    | Redeem
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -392,6 +384,13 @@ KINDS: tuple[type[Transaction], ...] = (
     Decide,
     Attest,
     Appoint,
+    ChangePolicy,
+    LinkCustomer,
+    Restrict,
+    Seize,
+    Instruction,
+    Resolve,
+    Redeem,
 )
 
 
@@ -404,3 +403,18 @@ def parties_of(transaction: Transaction) -> tuple[bytes, bytes]:
     if type(transaction) is Decide:
         return transaction.account, transaction.account
     return transaction.account, getattr(transaction, "creditor", transaction.account)
+
+
+def all_parties(transaction: Transaction) -> tuple[bytes, ...]:
+    """Return every account that may see a transaction's receipt, each once, the sender first.
+
+    The account that a `Restrict`, `LinkCustomer` or `ChangePolicy` names is not a party, because
+    seeing the receipt would tip off its owner.
+    """
+    parties: tuple[bytes, ...] = parties_of(transaction)
+    if isinstance(transaction, Seize):
+        parties += (transaction.holder,)
+    elif isinstance(transaction, Instruction):
+        parties += tuple(each for leg in transaction.legs for each in (leg.debtor, leg.creditor))
+        parties += (transaction.capturer,) if transaction.is_authorization else ()
+    return tuple(dict.fromkeys(parties))

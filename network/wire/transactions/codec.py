@@ -55,6 +55,17 @@ KIND_NAMES: Final = dict(
 This list is frozen. Files represent later types by their number and raw bytes.
 """
 
+ALL_KIND_NAMES: Final = KIND_NAMES | {
+    14: "CHANGE_POLICY",
+    15: "LINK_CUSTOMER",
+    16: "RESTRICT",
+    17: "SEIZE",
+    18: "INSTRUCTION",
+    19: "RESOLVE",
+    20: "REDEEM",
+}
+"""The name of every transaction type that this release knows, for display and API responses."""
+
 KIND_OF: Final = {number: kind for kind, number in NUMBER_OF.items()}
 """The transaction class for each type number."""
 
@@ -63,6 +74,12 @@ def later_kind(raw: bytes) -> int | None:
     """Return an encoded transaction's type number if this release does not know the type, else
     None.
     """
+    kind = unnamed_kind(raw)
+    return None if kind in KIND_OF else kind
+
+
+def unnamed_kind(raw: bytes) -> int | None:
+    """Return an encoded transaction's type number if proof files have no name for it, else None."""
     number = raw[3:4] if raw[:1] == b"\xdc" else raw[1:2]
     kind = int.from_bytes(number, "big")
     return kind if len(KIND_NAMES) < kind < 128 else None

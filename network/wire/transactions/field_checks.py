@@ -18,17 +18,26 @@ from tallystick.network.wire.transactions import (
     Attest,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
+    Instruction,
     Issue,
+    LinkCustomer,
     OpenAccount,
     Payment,
     RaiseLevel,
+    Redeem,
     ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
     Transaction,
     Transfer,
 )
+from tallystick.network.wire.transactions.controls import controls_fault
+from tallystick.network.wire.transactions.instructions import instruction_fault
 
-_OfAnAsset: TypeAlias = Transfer | Payment | Issue | Decide
+_OfAnAsset: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
 """A constant, so that `isinstance` does not rebuild the union for every payment."""
 
 
@@ -92,7 +101,7 @@ def _checkpoint_keys_fault(keys: tuple[CheckpointKey, ...], joining: list[NodeId
     return None
 
 
-def _change_fault(change: Change) -> str | None:
+def _change_fault(change: Change | ChangePolicy) -> str | None:
     lists: tuple[tuple[str, list[tuple[int | str | bytes, ...]]], ...] = (
         ("limits", [(each.rule, each.asset, each.tier) for each in change.limits]),
         ("tiers", [(each.holder,) for each in change.tiers]),
@@ -135,6 +144,12 @@ def field_fault(transaction: Transaction) -> str | None:
         )
     if isinstance(transaction, Change):
         return _change_fault(transaction)
+    if isinstance(transaction, ChangePolicy):
+        return _change_fault(transaction) or controls_fault(transaction)
+    if isinstance(transaction, LinkCustomer | Restrict | Seize):
+        return controls_fault(transaction)
+    if isinstance(transaction, Instruction):
+        return instruction_fault(transaction)
     if isinstance(transaction, Appoint):
         return _appointment_fault(transaction)
     if isinstance(transaction, Attest):

@@ -422,8 +422,10 @@ def test_a_block_that_loses_a_payment_halts_the_node(place: Town) -> None:
     decision = ledger.decides(payment, DENY, ledger.root(BANK_A), "a")
     result = execute_block(ledger, ledger.block(decision))
     key = next(key for key in result.records if key.startswith(b"waiting/"))
-    assert check_waiting(ledger, result) == {"USD": -LARGE}
+    assert check_waiting(ledger, result, ()) == {"USD": -LARGE}
     with pytest.raises(InvariantError, match="resolved twice or without an outcome"):
-        check_waiting(ledger, with_fields(result, ended=()))
-    with pytest.raises(InvariantError, match="number of held payment records"):
-        check_waiting(ledger, with_fields(result, records={key[:-1] + b"?": ledger.records[key]}))
+        check_waiting(ledger, with_fields(result, ended=()), ())
+    with pytest.raises(InvariantError, match="has no record"):
+        check_waiting(
+            ledger, with_fields(result, records={key[:-1] + b"?": ledger.records[key]}), ()
+        )

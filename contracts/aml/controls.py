@@ -1,0 +1,242 @@
+"""One block's view of all limit rows, customers, restrictions and counters.
+
+Records are loaded on first use and written back by `Controls.records`. The view reads the ledger
+through `LedgerView`, so reports and replays evaluate rows with the same code as the ledger.
+`tallystick.contracts.clearance` turns the results into a payment's outcome.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple, Protocol
+
+from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.counters import SPANS
+from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, Rule, judge_rows, rules_in
+from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.network.proofs.control_records import (
+    CONTROLS,
+    NO_POLICY,
+    POLICY_RECORD,
+    IncomingFinding,
+    customer_key,
+    policy_key,
+)
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions.controls import Assessment
+
+POLICIES_CACHED: Final = 512
+"""The number of decoded pairs of network and bank policy that are kept between blocks."""
+
+
+class AccountFacts(Protocol):
+    """The fields of an account that controls depend on."""
+
+    participant: int
+    tier: int
+    seed: bytes
+
+    def balance(self, code: str) -> int: ...
+
+
+class LedgerView(Protocol):
+    """The ledger at one point of a block. `WorkingSet` implements it."""
+
+    height: int
+    time_ms: int
+
+    @property
+    def accounts(self) -> Mapping[bytes, AccountFacts | None]: ...
+
+    def record(self, key: bytes) -> bytes | None: ...
+
+
+class Credit(NamedTuple):
+    """Money that is about to reach an account."""
+
+    debtor: bytes
+    """Empty if the money is newly issued."""
+    creditor: bytes
+    asset: str
+    amount_minor: int
+
+
+class Policy(NamedTuple):
+    """The network's and one bank's rules for one asset."""
+
+    tiers: tuple[tuple[Rule, ...], ...]
+    customer_rings: tuple[tuple[int, int], ...]
+    """The (flow, bucket length) pairs that any tier counts per customer. Every linked account feeds
+    them, or a second account in another tier would go uncounted.
+    """
+
+
+@lru_cache(maxsize=POLICIES_CACHED)
+def policy_of(network: bytes | None, bank: bytes | None) -> Policy:
+    """Combine the network's and a bank's policy records for an asset. None is a missing record."""
+    ours, theirs = (
+        NO_POLICY if each is None else POLICY_RECORD.decode_own(each) for each in (network, bank)
+    )
+    tiers = tuple(
+        rules_in(Source.NETWORK, first) + rules_in(Source.BANK, second)
+        for first, second in zip(ours.tiers, theirs.tiers, strict=True)
+    )
+    rings = {
+        (int(rule.measure.flow), SPANS[rule.row.period].bucket_ms)
+        for rules in tiers
+        for rule in rules
+        if rule.row.per_customer and rule.row.period and rule.measure.flow is not None
+    }
+    return Policy(tiers, tuple(sorted(rings)))
+
+
+class _Profiles(dict[tuple[bytes, str], Profile | None]):
+    """Profiles by (account id, asset code), built on first use."""
+
+    def __init__(self, build: Callable[[bytes, str], Profile | None]) -> None:
+        super().__init__()
+        self._build = build
+
+    def __missing__(self, key: tuple[bytes, str]) -> Profile | None:
+        found = self[key] = self._build(*key)
+        return found
+
+
+class Controls:
+    """The controls of all accounts during one block. Implements `profile.Surroundings`."""
+
+    def __init__(
+        self, ledger: LedgerView, assess: Callable[[int, bytes, bool], Assessment]
+    ) -> None:
+        """Create the view. `assess` implements `Surroundings.assessment`."""
+        self.time_ms = ledger.time_ms
+        self.profiles = _Profiles(self._profile)
+        """None for an account that has no controls in the asset, which is the fast path."""
+        self._ledger = ledger
+        self._assess = assess
+        self._states: dict[bytes, ControlState] = {}
+        self._policies: dict[tuple[int, str], Policy] = {}
+        self._promised: dict[tuple[bytes, str], int] = {}
+        """The credits that were admitted but are not in a balance yet, by account and asset."""
+
+    def invalidate(self) -> None:
+        """Discard all profiles. Call this after changing rows, tiers, links or restrictions."""
+        self.profiles.clear()
+        self._policies.clear()
+
+    def of_account(self, name: bytes) -> ControlState:
+        """Return the modifiable controls of an existing account."""
+        return self._state(CONTROLS + name + self._account(name).seed)
+
+    def of_customer(self, bank: int, customer: bytes) -> ControlState:
+        """Return the modifiable controls of a bank's customer."""
+        return self._state(customer_key(bank, customer))
+
+    def full_profile(self, name: bytes, asset: str) -> Profile:
+        """Return an account's profile even if it has no controls yet, so as to add some."""
+        found = self.profiles[name, asset]
+        if found is None:
+            place = self._account(name).participant, name, asset
+            found = Profile(self, place, self.of_account(name), None, ())
+            self.profiles[name, asset] = found
+        return found
+
+    def holdings_of(self, name: bytes, asset: str) -> int:
+        """Return an account's available, reserved and promised funds in minor units."""
+        pending = self.of_account(name).reserved.get(asset, 0) + self._promised.get(
+            (name, asset), 0
+        )
+        return self._account(name).balance(asset) + pending
+
+    def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment:
+        return self._assess(bank, digest, for_network)
+
+    def admit(self, due: Sequence[Credit], digest: bytes) -> bool:
+        """Apply the payees' restrictions and rows to the credits of one payment, all or nothing.
+
+        Call this only once the payment is known to be funded. Otherwise a stranger could use up a
+        payee's limits for free. If it returns True, the credits are counted, and the caller must
+        call `delivered` for each of them when it changes the balance.
+        """
+        reports: list[tuple[Profile, IncomingFinding]] = []
+        for at, credit in enumerate(due):
+            profile = self.profiles[credit.creditor, credit.asset]
+            if profile is not None and not self._accepts(profile, credit, digest, reports):
+                for earlier in due[:at]:
+                    self._count(earlier, -1)
+                return False
+            self._count(credit, 1)
+        for profile, finding in reports:
+            profile.own.record_incoming(finding)
+        return True
+
+    def delivered(self, credit: Credit) -> None:
+        """Record that an admitted credit is now part of its account's balance."""
+        self._promised[credit.creditor, credit.asset] -= credit.amount_minor
+
+    def records(self) -> dict[bytes, bytes | None]:
+        """Return the controls records that the block changed. None means deleted."""
+        after = {key: state.encoded(self.time_ms) for key, state in self._states.items()}
+        return {key: value for key, value in after.items() if value != self._states[key].stored}
+
+    def _accepts(
+        self,
+        profile: Profile,
+        credit: Credit,
+        digest: bytes,
+        reports: list[tuple[Profile, IncomingFinding]],
+    ) -> bool:
+        if profile.flags & STOPS_CREDITS:
+            return False
+        if not profile.incoming:
+            return True
+        verdict = judge_rows(
+            profile.incoming, Attempt(credit.amount_minor, 1, credit.debtor, digest)
+        )
+        if not verdict.action:
+            return True
+        about = self._ledger.height, digest, credit.asset
+        for rule, _, outcome, _, window_s, observed, threshold, _ in verdict.findings:
+            if outcome == verdict.action:
+                finding = IncomingFinding(*about, rule, outcome, window_s, observed, threshold)
+                if outcome == REJECT:
+                    profile.own.record_incoming(finding)
+                    return False
+                reports.append((profile, finding))
+        return True
+
+    def _count(self, credit: Credit, sign: int) -> None:
+        key, amount_minor = (credit.creditor, credit.asset), sign * credit.amount_minor
+        self._promised[key] = self._promised.get(key, 0) + amount_minor
+        profile = self.profiles[key]
+        for tally in () if profile is None else profile.received:
+            tally.amount_minor += amount_minor
+            tally.payments += sign
+
+    def _account(self, name: bytes) -> AccountFacts:
+        return present(self._ledger.accounts[name], "controls were applied to a missing account")
+
+    def _state(self, key: bytes) -> ControlState:
+        found = self._states.get(key)
+        if found is None:
+            found = self._states[key] = ControlState(self._ledger.record(key))
+        return found
+
+    def _profile(self, name: bytes, asset: str) -> Profile | None:
+        account, record = self._account(name), self._ledger.record
+        bank, key = account.participant, CONTROLS + name + account.seed
+        policy = self._policies.get((bank, asset))
+        if policy is None:
+            policy = policy_of(record(policy_key(None, asset)), record(policy_key(bank, asset)))
+            self._policies[bank, asset] = policy
+        rules = policy.tiers[account.tier]
+        if not rules and key not in self._states and record(key) is None:
+            return None
+        own, customer = self._state(key), None
+        if own.customer:
+            customer = self.of_customer(bank, own.customer)
+            for flow, bucket_ms in policy.customer_rings:
+                customer.start_ring(asset, flow, bucket_ms, self.time_ms)
+        rules += rules_in(Source.ACCOUNT, own.limits.get(asset))
+        return Profile(self, (bank, name, asset), own, customer, rules)

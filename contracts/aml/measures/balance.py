@@ -1,0 +1,24 @@
+"""The cap on a balance, which is checked when money comes in.
+
+Reserved funds count, or an owner could make room with a pending payment and cancel it later. A
+payment between two accounts of one customer does not change the customer's balance.
+"""
+
+from typing import Final
+
+from tallystick.contracts.aml.measures.definition import NO_HOLD, Attempt, Inputs, Measure, Observer
+from tallystick.network.proofs.aml_findings import Unit
+from tallystick.network.wire.transactions.controls import LimitRow
+
+
+def _balance(inputs: Inputs, row: LimitRow, _: bool) -> Observer:
+    def after(attempt: Attempt) -> int:
+        held_minor, is_internal = inputs.holdings(row, attempt.counterparty)
+        return held_minor if is_internal else held_minor + attempt.amount_minor
+
+    return after
+
+
+BALANCE: Final = Measure(
+    5, "balance", "balance", Unit.MINOR, _balance, incoming=True, actions=NO_HOLD
+)

@@ -1,0 +1,50 @@
+"""Measures of the amount and number of payments that were sent or received in a period."""
+
+from functools import partial
+from typing import Final
+
+from tallystick.contracts.aml.measures.definition import (
+    ANY_ACTION,
+    NO_HOLD,
+    ROLLING,
+    Inputs,
+    Measure,
+    Observer,
+)
+from tallystick.network.proofs.aml_findings import Unit
+from tallystick.network.proofs.control_records import Flow
+from tallystick.network.wire.transactions.controls import LimitRow, Period
+
+
+def _amount(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
+    if row.period == Period.PAYMENT:
+        return lambda attempt: attempt.amount_minor
+    so_far = inputs.total(row, flow, False)
+    return lambda attempt: so_far() + attempt.amount_minor
+
+
+def _count(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
+    so_far = inputs.total(row, flow, True)
+    return lambda attempt: so_far() + attempt.legs
+
+
+def _total(number: int, flow: Flow, unit: Unit) -> Measure:
+    incoming, counts = flow is Flow.RECEIVED, unit is Unit.COUNT
+    verb = "received" if incoming else "sent"
+    return Measure(
+        number=number,
+        name=f"{verb}_{'count' if counts else 'amount'}",
+        noun=f"{'number of payments' if counts else 'amount'} {verb}",
+        unit=unit,
+        observer=partial(_count if counts else _amount, flow),
+        incoming=incoming,
+        flow=flow,
+        periods=ROLLING if counts else (Period.PAYMENT, *ROLLING),
+        actions=NO_HOLD if incoming else ANY_ACTION,
+    )
+
+
+SENT_AMOUNT: Final = _total(1, Flow.SENT, Unit.MINOR)
+SENT_COUNT: Final = _total(2, Flow.SENT, Unit.COUNT)
+RECEIVED_AMOUNT: Final = _total(3, Flow.RECEIVED, Unit.MINOR)
+RECEIVED_COUNT: Final = _total(4, Flow.RECEIVED, Unit.COUNT)

@@ -1,0 +1,206 @@
+"""The limit rows and restrictions that apply to one account in one asset, ready to evaluate.
+
+A profile is built when a block first needs it, so that further payments only compare and add.
+`tallystick.contracts.aml.controls` builds profiles and combines both sides of a payment.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+from msgspec import Struct
+
+from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.counters import SPANS, Tally
+from tallystick.contracts.aml.measures import MEASURES, Source, rule_number
+from tallystick.contracts.aml.measures.definition import Attempt, Measure, Observer
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
+from tallystick.network.proofs.control_records import Flow, StoredLimitSet
+from tallystick.network.proofs.governance_records import SCORE_MAX
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
+from tallystick.network.wire.transactions.controls import (
+    Assessment,
+    LimitRow,
+    Period,
+    RestrictionFlag,
+)
+
+RowFinding: TypeAlias = tuple[int, int, int, int, int, int, int, int]
+"""The fields of a `Finding2`, in order. A plain tuple encodes the same and is faster to build."""
+
+MISSING: Final = SCORE_MAX + 1
+"""The observed value in a finding whose attestation was missing."""
+
+STOPS_DEBITS: Final = int(RestrictionFlag.NO_DEBITS | RestrictionFlag.CLOSED)
+STOPS_CREDITS: Final = int(RestrictionFlag.NO_CREDITS | RestrictionFlag.CLOSED)
+
+_SENT, _RECEIVED, _HELD, _DEFERRED = map(int, Flow)
+_DAY: Final = SPANS[Period.DAY]
+
+
+class Rule(NamedTuple):
+    """A limit row, with everything about it that does not depend on the account."""
+
+    row: LimitRow
+    measure: Measure
+    source: Source
+    stored: StoredLimitSet
+    number: int
+    unit: int
+    window_s: int
+
+
+def rules_in(source: Source, stored: StoredLimitSet | None) -> tuple[Rule, ...]:
+    """Return the rules of a limit set."""
+    if stored is None:
+        return ()
+    return tuple(
+        Rule(
+            row,
+            MEASURES[row.measure],
+            source,
+            stored,
+            rule_number(source, row),
+            int(MEASURES[row.measure].unit),
+            SPANS[row.period].seconds if row.period else 0,
+        )
+        for row in stored.rows
+    )
+
+
+class Surroundings(Protocol):
+    """What a profile reads beyond its own account's and customer's controls."""
+
+    time_ms: int
+
+    def holdings_of(self, name: bytes, asset: str) -> int: ...
+
+    def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment: ...
+
+
+class RowVerdict(Struct, gc=False):
+    """The combined result of one side's limit rows."""
+
+    findings: list[RowFinding]
+    action: int = ALLOW
+    """The most severe outcome."""
+    visible: bool = False
+    """Whether a row that the customer may know rejected the payment."""
+    blocks_amount: bool = False
+
+
+class Profile:
+    """One account's controls in one asset during a block. Implements `definition.Inputs`."""
+
+    __slots__ = ("_around", "asset", "bank", "blocked_minor", "customer", "flags", "incoming", "name", "outgoing", "own", "received", "sent")  # fmt: skip
+
+    def __init__(
+        self,
+        around: Surroundings,
+        place: tuple[int, bytes, str],
+        own: ControlState,
+        customer: ControlState | None,
+        rules: Iterable[Rule],
+    ) -> None:
+        """Bind `rules` to the account and asset in `place`: (bank, account id, asset code)."""
+        self._around = around
+        self.bank, self.name, self.asset = place
+        self.own, self.customer = own, customer
+        self.flags = self.blocked_minor = 0
+        for each in own.restrictions + (customer.restrictions if customer else ()):
+            self.flags |= each.flags
+            self.blocked_minor += each.amount_minor if each.asset == self.asset else 0
+        self.outgoing: list[tuple[Rule, Observer]] = []
+        self.incoming: list[tuple[Rule, Observer]] = []
+        for rule in rules:
+            observer = rule.measure.observer(self, rule.row, rule.source is Source.NETWORK)
+            (self.incoming if rule.measure.incoming else self.outgoing).append((rule, observer))
+        self.sent, self.received = self._counted(_SENT), self._counted(_RECEIVED)
+
+    def _states(self) -> tuple[ControlState, ...]:
+        return (self.own,) if self.customer is None else (self.own, self.customer)
+
+    def _counted(self, flow: int) -> list[Tally]:
+        found = [each.tallies.get((self.asset, flow)) for each in self._states()]
+        return [each for each in found if each is not None and each.rings]
+
+    def state_of(self, row: LimitRow) -> ControlState:
+        """Return the controls in which a row counts. An unlinked account is its own customer."""
+        return self.customer if row.per_customer and self.customer is not None else self.own
+
+    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Callable[[], int]:
+        """See `Inputs.total`.
+
+        Held payments count, or releases could exceed a cap. They do not count for a row that holds,
+        or one large payment would send every small one to review.
+        """
+        state, span, time_ms = self.state_of(row), SPANS[row.period], self._around.time_ms
+        tally = state.start_ring(self.asset, int(flow), span.bucket_ms, time_ms)
+        stored = tally.stored(span, time_ms)[of_payments]
+        held = Tally()
+        if flow == _SENT and row.action != HOLD:
+            held = state.tally(self.asset, _HELD)
+            stored += held.stored(span, time_ms)[of_payments]
+        if of_payments:
+            return lambda: stored + tally.payments + held.payments
+        return lambda: stored + tally.amount_minor + held.amount_minor
+
+    def holdings(self, row: LimitRow, payer: bytes) -> tuple[int, bool]:
+        """See `Inputs.holdings`."""
+        names = self.state_of(row).members or (self.name,)
+        return sum(self._around.holdings_of(name, self.asset) for name in names), payer in names
+
+    def assessment(self, digest: bytes, for_network: bool) -> Assessment:
+        """See `Inputs.assessment`."""
+        return self._around.assessment(self.bank, digest, for_network)
+
+    def deferred_minor(self) -> int:
+        """Return the reserved and queued payments of the last day, which count towards rule R04."""
+        tally = self.own.tallies.get((self.asset, _DEFERRED))
+        if tally is None:
+            return 0
+        return tally.stored(_DAY, self._around.time_ms)[0] + tally.amount_minor
+
+    def count_sent(self, attempt: Attempt) -> None:
+        """Count an outgoing payment that has passed its limits."""
+        for tally in self.sent:
+            _add(tally, attempt)
+
+    def count_deferred(self, attempt: Attempt) -> None:
+        """Count an outgoing payment that has passed its limits, and is reserved or queued."""
+        self.count_sent(attempt)
+        time_ms = self._around.time_ms
+        _add(self.own.start_ring(self.asset, _DEFERRED, _DAY.bucket_ms, time_ms), attempt)
+
+    def count_held(self, attempt: Attempt) -> None:
+        """Count an outgoing payment that is held for review, in every period that is counted."""
+        for state in self._states():
+            rings = state.tally(self.asset, _SENT).rings
+            for bucket_ms in rings:
+                state.start_ring(self.asset, _HELD, bucket_ms, self._around.time_ms)
+            if rings:
+                _add(state.tally(self.asset, _HELD), attempt)
+
+
+def _add(tally: Tally, attempt: Attempt) -> None:
+    tally.amount_minor += attempt.amount_minor
+    tally.payments += attempt.legs
+
+
+def judge_rows(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> RowVerdict:
+    """Evaluate every row for a payment. A finding's headroom assumes that the payment settles."""
+    verdict = RowVerdict([])
+    for (row, measure, _, stored, number, unit, window_s), observe in checks:
+        observed, threshold = observe(attempt), row.threshold
+        if observed is None:
+            observed, outcome, headroom = MISSING, row.if_missing, 0
+        elif observed + measure.trips_at_threshold <= threshold:
+            outcome, headroom = ALLOW, threshold - observed
+        else:
+            observed, outcome, headroom = min(observed, AMOUNT_MINOR_MAX), row.action, 0
+            verdict.visible |= row.visible
+            verdict.blocks_amount |= measure.blocks_amount and outcome == REJECT
+        if outcome > verdict.action:
+            verdict.action = outcome
+        found = number, stored.height, outcome, unit, window_s, observed, threshold, headroom
+        verdict.findings.append(found)
+    return verdict

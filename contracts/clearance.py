@@ -1,0 +1,140 @@
+"""Decides whether a debit may go ahead under the payer's AML rules, limit rows and restrictions.
+
+From level 4, every kind of payment passes through here. The reason for a rejection is the first
+that applies:
+
+1. the reason of rule R01 or R04, as at earlier levels;
+2. LIMIT_EXCEEDED, for a row that the customer may know;
+3. INSUFFICIENT_FUNDS;
+4. DECLINED, for everything confidential: a hidden row, a restriction, a screening hit, or a review
+   that the payment cannot wait for.
+
+The payee's rows come last and also give DECLINED (`Controls.admit`). The funds check precedes all
+of these, so a payer cannot tell the two sides apart by sending more than the balance.
+"""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from tallystick.contracts.aml.active_limits import NO_LIMITS
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.aml.evaluation import apply_review_rule
+from tallystick.contracts.aml.measures import RESTRICTION_RULE
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile, RowFinding, judge_rows
+from tallystick.contracts.aml.rolling_window import Window
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
+from tallystick.contracts.fraud_score import apply_fraud_score
+from tallystick.contracts.restrictions import block_screening_hit
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.aml_findings import Unit
+from tallystick.network.proofs.receipts import Finding
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Payment, Transfer
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+
+
+class Clearance(Struct, gc=False):
+    """The result of the payer's checks in one asset."""
+
+    findings: tuple[Finding, ...]
+    row_findings: Sequence[RowFinding] = ()
+    refusal: RejectReason | None = None
+    """A reason from step 1 or 2."""
+    funded: bool = True
+    action: int = ALLOW
+    """HOLD if the payment needs manual review, and REJECT if a confidential control stops it."""
+
+    def reason(self, may_hold: bool) -> RejectReason | None:
+        """Return the reason to reject the payment, or None if it can proceed or be held."""
+        if self.refusal is not None:
+            return self.refusal
+        if not self.funded:
+            return RejectReason.INSUFFICIENT_FUNDS
+        return RejectReason.DECLINED if self.action >= (REJECT if may_hold else HOLD) else None
+
+
+def clear_debit(
+    working: WorkingSet,
+    payment: Transfer | Payment | Instruction,
+    debtor: Account,
+    asset: str,
+    attempt: Attempt,
+    may_hold: bool,
+) -> Clearance:
+    """Run the payer's checks on what a payment debits in one asset, without counting it.
+
+    A screening hit blocks the amount on the payer's account.
+    """
+    profile = working.controls.profiles[payment.account, asset]
+    amount_minor, window = attempt.amount_minor, debtor.window(asset)
+    sent_minor = 0 if window is None else window.sent_minor(working.hour)
+    sent_minor += 0 if profile is None else profile.deferred_minor()
+    limits = working.rules.get((asset, debtor.tier), NO_LIMITS)
+    findings, reason = working.judge(limits, amount_minor, sent_minor)
+    if limits.score is not None and type(payment) is Payment:
+        findings, reason = apply_fraud_score(
+            working, payment, limits.score, limits.people, findings, reason
+        )
+    reviewed = False
+    if reason is not None and may_hold:
+        findings, reviewed = apply_review_rule(limits, findings, amount_minor)
+    spare_minor = debtor.balance(asset) - amount_minor
+    action = HOLD if reviewed else ALLOW
+    cleared = Clearance(findings, (), None if reviewed else reason, spare_minor >= 0, action)
+    if profile is not None:
+        _apply_profile(working, cleared, profile, attempt, spare_minor)
+    return cleared
+
+
+def _apply_profile(
+    working: WorkingSet, cleared: Clearance, profile: Profile, attempt: Attempt, spare_minor: int
+) -> None:
+    verdict = judge_rows(profile.outgoing, attempt)
+    if profile.flags:
+        action = HOLD if profile.flags & RestrictionFlag.REVIEW else ALLOW
+        if profile.flags & STOPS_DEBITS or 0 <= spare_minor < profile.blocked_minor:
+            action = REJECT
+        verdict.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
+        verdict.action = max(verdict.action, action)
+    cleared.row_findings = verdict.findings
+    cleared.action = max(cleared.action, verdict.action)
+    if verdict.visible and cleared.refusal is None:
+        cleared.refusal = RejectReason.LIMIT_EXCEEDED
+    if verdict.blocks_amount:
+        free_minor = spare_minor + attempt.amount_minor - profile.blocked_minor
+        block_screening_hit(working, profile, attempt, free_minor)
+
+
+def debit_now(
+    working: WorkingSet, name: bytes, debtor: Account, asset: str, attempt: Attempt
+) -> None:
+    """Debit and count a cleared payment that settles immediately."""
+    window = debtor.window(asset) or Window(working.hour, 0, 0)
+    debtor.set_balance(asset, debtor.balance(asset) - attempt.amount_minor)
+    debtor.set_window(asset, window.with_payment(working.hour, attempt.amount_minor))
+    working.changed[name] = debtor
+    profile = working.controls.profiles[name, asset]
+    if profile is not None:
+        profile.count_sent(attempt)
+
+
+def deliver(working: WorkingSet, credit: Credit) -> None:
+    """Add a credit that `Controls.admit` has accepted to its account's balance."""
+    creditor = present(working.accounts[credit.creditor], "a payee's account does not exist")
+    creditor.set_balance(credit.asset, creditor.balance(credit.asset) + credit.amount_minor)
+    working.changed[credit.creditor] = creditor
+    working.controls.delivered(credit)
+
+
+def is_debit_stopped(working: WorkingSet, name: bytes, asset: str, spare_minor: int) -> bool:
+    """Return whether a restriction stops a debit that leaves `spare_minor` in the account.
+
+    This applies restrictions to a payment that was already pending when they were added.
+    """
+    profile = working.controls.profiles[name, asset]
+    if profile is None:
+        return False
+    return bool(profile.flags & STOPS_DEBITS) or spare_minor < profile.blocked_minor

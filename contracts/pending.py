@@ -1,0 +1,176 @@
+"""Stores pending instructions, ends them, and keeps their ids in use afterwards.
+
+Whether an instruction ends, and how, is decided by the transaction that ends it. Its funds move
+after all of the block's transactions, in outcome order, so that a reader who applies the outcomes
+in sequence never sees a negative balance.
+"""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.clearance import deliver, is_debit_stopped
+from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.state import (
+    Account,
+    EndingInstruction,
+    ResolvedPayment,
+    WorkingSet,
+    decode_record,
+)
+from tallystick.network.proofs.pending_records import (
+    PENDING_RECORD,
+    PendingRecord,
+    PendingState,
+    deal_key,
+    pending_key,
+)
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.errors import broken, present
+from tallystick.network.wire.ids import TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg
+from tallystick.network.wire.transactions.codec import decode_canonical, encode
+
+EXPIRY_REASONS: Final[dict[int, RejectReason]] = {
+    PendingState.REVIEW: RejectReason.NOBODY_DECIDED,
+    PendingState.CAPTURE: RejectReason.AUTHORIZATION_EXPIRED,
+    PendingState.COUNTERPARTY: RejectReason.UNMATCHED,
+    PendingState.QUEUED: RejectReason.NOT_FUNDED,
+}
+"""The reason with which an instruction expires, by what it was waiting for."""
+
+
+class Pending(NamedTuple):
+    """An instruction that has not ended, with its state record."""
+
+    key: bytes
+    record: PendingRecord
+    instruction: Instruction
+
+
+def record_at(working: WorkingSet, key: bytes) -> PendingRecord | None:
+    """Return the record of an instruction that is pending or whose id is still in use."""
+    record = decode_record(PENDING_RECORD, working.record(key))
+    is_over = record is not None and not record.state and record.until_ms < working.time_ms
+    return None if is_over else record
+
+
+def opened(key: bytes, record: PendingRecord) -> Pending:
+    """Decode the instruction of a record that has not ended."""
+    instruction = decode_canonical(record.instruction)
+    if not isinstance(instruction, Instruction):
+        broken("a pending record contains another transaction type", key=key)
+    return Pending(key, record, instruction)
+
+
+def begin(
+    working: WorkingSet,
+    instruction: Instruction,
+    debtor: Account,
+    state: PendingState,
+    reason: RejectReason,
+) -> None:
+    """Store an instruction as pending, and reserve the sender's legs unless it is queued."""
+    name = instruction.account
+    reserved = () if state is PendingState.QUEUED else tuple(instruction.totals().items())
+    for asset, amount_minor in reserved:
+        debtor.set_balance(asset, debtor.balance(asset) - amount_minor)
+        working.controls.of_account(name).reserve(asset, amount_minor)
+    debtor.began += 1
+    working.changed[name] = debtor
+    key = pending_key(debtor.participant, name, instruction.id)
+    unswept = decode_record(PENDING_RECORD, working.record(key))
+    if unswept is not None:
+        unschedule(working, unswept.due)
+    record = PendingRecord(
+        format=1,
+        state=int(state),
+        digest=working.taken[name + instruction.id],
+        reserved=reserved,
+        instruction=encode(instruction),
+        until_ms=instruction.settle_by_ms,
+        due=schedule(working, instruction.settle_by_ms, key),
+        height=working.height,
+        capturer=instruction.capturer,
+        reason=reason.number,
+    )
+    working.written[key] = PENDING_RECORD.encode(record)
+
+
+def credits_of(legs: Sequence[Leg]) -> list[Credit]:
+    return [Credit(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in legs]
+
+
+def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
+    """Return whether a restriction on the payer stops the reserved legs from moving `moved`."""
+    name, legs = pending.instruction.account, pending.instruction.legs
+    payer = present(working.accounts[name], "the payer of a pending instruction does not exist")
+    for asset, reserved_minor in pending.record.reserved:
+        paid_minor = sum(each for leg, each in zip(legs, moved, strict=True) if leg.asset == asset)
+        if is_debit_stopped(
+            working, name, asset, payer.balance(asset) + reserved_minor - paid_minor
+        ):
+            return True
+    return False
+
+
+def settle(working: WorkingSet, pending: Pending, cause: Cause, moved: Sequence[int]) -> None:
+    """End an instruction as settled. `Controls.admit` must have accepted the `moved` amounts."""
+    _end(working, pending, Status.SETTLED, 0, cause, tuple(moved))
+
+
+def reject(working: WorkingSet, pending: Pending, cause: Cause, reason: RejectReason) -> None:
+    """End an instruction as rejected, and return its reserved funds."""
+    _end(working, pending, Status.REJECTED, reason.number, cause, ())
+
+
+def expire(working: WorkingSet, pending: Pending) -> None:
+    """End an instruction that is past its deadline, and return its reserved funds."""
+    reason = EXPIRY_REASONS[pending.record.state]
+    _end(working, pending, Status.EXPIRED, reason.number, Cause.LAPSED, ())
+
+
+def _end(
+    working: WorkingSet,
+    pending: Pending,
+    status: Status,
+    reason: int,
+    cause: Cause,
+    moved: tuple[int, ...],
+) -> None:
+    key, record, instruction = pending
+    until_ms = working.time_ms + working.id_reserved_ms
+    due = schedule(working, until_ms, key)
+    unschedule(working, record.due)
+    marker = replace(record, state=0, reserved=(), instruction=b"", approvals=(), reason=reason)
+    marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
+    working.written[key] = PENDING_RECORD.encode(marker)
+    if record.state == PendingState.COUNTERPARTY:
+        working.delete(deal_key(instruction))
+    digest, raw = TxDigest(record.digest), record.instruction
+    ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
+    working.ending.append(EndingInstruction(ended, record.reserved))
+
+
+def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPayment:
+    """Pay what an ended instruction moved, and return the rest of its reserved funds.
+
+    The returned funds are never refused, whatever the payer's limits and restrictions are.
+    """
+    ended, instruction = ending.outcome, ending.outcome.transaction
+    name = instruction.account
+    payer = present(working.accounts[name], "the payer of a pending instruction does not exist")
+    payer.ended += 1
+    working.changed[name] = payer
+    for asset, amount_minor in ending.reserved:
+        payer.set_balance(asset, payer.balance(asset) + amount_minor)
+        working.controls.of_account(name).reserve(asset, -amount_minor)
+    legs = instruction.legs if isinstance(instruction, Instruction) and ended.moved else ()
+    for leg, moved_minor in zip(legs, ended.moved, strict=True):
+        if moved_minor:
+            payer.set_balance(leg.asset, payer.balance(leg.asset) - moved_minor)
+            deliver(working, Credit(name, leg.creditor, leg.asset, moved_minor))
+    return ended

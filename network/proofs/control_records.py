@@ -1,0 +1,182 @@
+"""State records of protocol level 4: limit rows, customers, restrictions and counters.
+
+An account's record cannot change its format, so its controls are in a second record. That record's
+key includes the account's secret seed. A state proof of a neighbouring record therefore reveals
+neither whether it exists nor what it contains. Only the account's bank and supervisors may read it.
+
+`tallystick.contracts.aml.controls` applies these records to payments.
+"""
+
+from enum import IntEnum
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.governance_records import Account, Id
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.transactions import AssetCode, Bytes20, Bytes32, Height, TimeMs
+from tallystick.network.wire.transactions.controls import (
+    LimitRows,
+    OptionalAsset,
+    Quantity,
+    RestrictionFlags,
+)
+
+CONTROLS: Final = b"controls/"
+CUSTOMER: Final = b"customer/"
+NETWORK_LIMITS: Final = b"limits/"
+BANK_LIMITS: Final = b"bank-limits/"
+BANK_ROLE: Final = b"bank-role/"
+CONTROLS_FROM_KEY: Final = b"controls-from"
+"""The key of the record that holds the height of the first block at level 4."""
+
+_SET: Final = Tag(b"tallystick/limit-set")
+
+
+class StoredLimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The limit rows for one asset and one tier or account, and the change that set them.
+
+    A set whose rows were all removed is kept, so that older changes stay stale.
+    """
+
+    rows: LimitRows
+    height: Height
+    time_ms: TimeMs
+    account: Account
+    id: Id
+
+
+class PolicyRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The limit sets of the network or of one bank for one asset, indexed by tier."""
+
+    format: Literal[1]
+    tiers: Annotated[tuple[StoredLimitSet | None, ...], Meta(min_length=4, max_length=4)]
+
+
+NO_POLICY: Final = PolicyRecord(1, (None,) * 4)
+
+
+class Restriction(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One restriction on an account or customer; see `Restrict`."""
+
+    by_authority: bool
+    reference: Bytes32
+    flags: RestrictionFlags
+    asset: OptionalAsset
+    amount_minor: Quantity
+    height: Height
+    account: Account
+    """The account that last changed the restriction. Empty if a screening hit created it."""
+    creditor: Account = b""
+    """For a screening hit, the payee of the rejected payment."""
+
+
+class Flow(IntEnum):
+    """The payments that a counter adds up."""
+
+    SENT = 0
+    """Outgoing payments that passed their limits, whether settled, reserved or queued."""
+    RECEIVED = 1
+    HELD = 2
+    """Outgoing payments that were held for review, whatever became of them."""
+    DEFERRED = 3
+    """The reserved or queued part of SENT, which the account's own 24-hour total leaves out."""
+
+
+class Counter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The recent totals of one flow of one asset, in buckets of equal length."""
+
+    asset: AssetCode
+    flow: Annotated[int, Meta(ge=0, le=3)]
+    bucket_ms: TimeMs
+    since_ms: TimeMs
+    """When the counter started. It does not include earlier payments."""
+    buckets: Annotated[tuple[tuple[TimeMs, Quantity, Quantity], ...], Meta(max_length=32)]
+    """(block time ÷ `bucket_ms`, minor units, payments) for each used bucket, oldest first."""
+
+
+class IncomingFinding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A limit row that reported or rejected an incoming payment.
+
+    It is stored with the payee, because a receipt's findings go to the payer's bank.
+    """
+
+    height: Height
+    payment: Bytes32
+    asset: AssetCode
+    rule: Annotated[int, Meta(ge=1, le=999)]
+    outcome: Annotated[int, Meta(ge=1, le=3)]
+    window_s: Annotated[int, Meta(ge=0, lt=2**32)]
+    observed: Quantity
+    threshold: Quantity
+
+
+class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The controls of an account or of a customer. An empty record is not stored."""
+
+    format: Literal[1] = 1
+    customer: Annotated[bytes, Meta(max_length=32)] = b""
+    """For an account, the pseudonym of its customer, if it has one."""
+    members: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.CUSTOMER_ACCOUNTS_MAX)] = ()
+    """For a customer, its accounts in the order of linking."""
+    restrictions: Annotated[
+        tuple[Restriction, ...], Meta(max_length=2 * bounds.RESTRICTIONS_MAX + 1)
+    ] = ()
+    limits: Annotated[
+        tuple[tuple[AssetCode, StoredLimitSet], ...], Meta(max_length=bounds.ASSETS_MAX)
+    ] = ()
+    """The account's own limit sets, sorted by asset."""
+    counters: Annotated[tuple[Counter, ...], Meta(max_length=10 * bounds.ASSETS_MAX)] = ()
+    """Sorted by asset, flow and bucket length."""
+    reserved: Annotated[
+        tuple[tuple[AssetCode, Quantity], ...], Meta(max_length=bounds.ASSETS_MAX)
+    ] = ()
+    """The funds of the account's pending payments, sorted by asset. Payments that were held before
+    level 4 are not included.
+    """
+    incoming: Annotated[
+        tuple[IncomingFinding, ...], Meta(max_length=bounds.INCOMING_FINDINGS_MAX)
+    ] = ()
+    """The latest findings on incoming payments, oldest first."""
+    incoming_total: Quantity = 0
+    """The number of such findings so far, which shows how many are no longer listed."""
+
+
+class ControlsFrom(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The `controls-from` record."""
+
+    format: Literal[1]
+    height: Height
+
+
+POLICY_RECORD: Final = Codec(PolicyRecord, bytes_max=2_048)
+CONTROLS_RECORD: Final = Codec(ControlsRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX // 2)
+CONTROLS_FROM: Final = Codec(ControlsFrom, bytes_max=16)
+
+
+def controls_key(account: bytes, seed: bytes) -> bytes:
+    """Return the state key of an account's controls, given the account's id and seed."""
+    return CONTROLS + account + seed
+
+
+def customer_key(bank: int, customer: bytes) -> bytes:
+    """Return the state key of a customer's controls."""
+    return CUSTOMER + bank.to_bytes(4, "big") + customer
+
+
+def policy_key(bank: int | None, asset: str) -> bytes:
+    """Return the state key of a bank's limit sets for an asset, or the network's for None."""
+    owner = NETWORK_LIMITS if bank is None else BANK_LIMITS + bank.to_bytes(4, "big")
+    return owner + asset.encode("ascii")
+
+
+def bank_role_key(bank: int, role: str) -> bytes:
+    """Return the state key of a bank's role. Its value is a `RoleRecord`."""
+    return BANK_ROLE + bank.to_bytes(4, "big") + role.encode("ascii")
+
+
+def set_digest(stored: StoredLimitSet | None) -> bytes:
+    """Return the value that `LimitSet.replaces` must have to replace `stored`."""
+    return ZERO if stored is None else _SET.hash(POLICY_RECORD.encode(stored))

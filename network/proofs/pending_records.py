@@ -1,0 +1,131 @@
+"""State records of pending instructions, of deals, and of the index that expires them.
+
+`tallystick.contracts.pending` and `tallystick.contracts.expiry_index` maintain them.
+"""
+
+from enum import IntEnum
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.hold_records import DuePosition, FirstApproval
+from tallystick.network.wire import bounds
+from tallystick.network.wire.blocks import U64
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.transactions import (
+    Amount,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    Height,
+    Instruction,
+    TimeMs,
+)
+
+PENDING: Final = b"pending/"
+DEAL: Final = b"deal/"
+DUE: Final = b"due/"
+DUE_MARK_KEY: Final = b"due"
+
+_DEAL: Final = Tag(b"tallystick/deal")
+_TERMS: Final = Tag(b"tallystick/deal-terms")
+
+
+class PendingState(IntEnum):
+    """What an instruction is waiting for."""
+
+    ENDED = 0
+    """Nothing. The record only keeps the instruction's id in use."""
+    REVIEW = 1
+    CAPTURE = 2
+    COUNTERPARTY = 3
+    QUEUED = 4
+
+
+class PendingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """An instruction that is pending or has recently ended.
+
+    An instruction can be pending for longer than its id is normally reserved. No transaction of the
+    account can use the id while this record is in force, so a late retry cannot pay again.
+    """
+
+    format: Literal[1]
+    state: Annotated[int, Meta(ge=0, le=4)]
+    """A `PendingState` value."""
+    digest: Bytes32
+    reserved: Annotated[tuple[tuple[AssetCode, Amount], ...], Meta(max_length=bounds.LEGS_MAX)]
+    """The minor units taken from the payer's balance, by asset."""
+    instruction: Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
+    """The encoded instruction. Empty once it has ended."""
+    until_ms: TimeMs
+    """The instruction's deadline or, once it has ended, the last time at which its id is in use."""
+    due: DuePosition
+    height: Height
+    """The block of the instruction's latest outcome."""
+    capturer: Bytes20
+    reason: Annotated[int, Meta(ge=0, lt=65536)]
+    """The reason of the latest outcome, or 0 if the instruction settled."""
+    approvals: Annotated[tuple[FirstApproval, ...], Meta(max_length=1)] = ()
+
+
+class DealRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A deal that one side has committed to, or that has recently settled."""
+
+    format: Literal[1]
+    terms: Bytes32
+    account: Bytes20
+    id: Bytes32
+    """With `account`, the instruction of the side that committed first."""
+    settled_until_ms: TimeMs = 0
+    """Once the deal has settled, the last time at which its name is in use. Until then, 0."""
+    due: DuePosition = (0, 0)
+
+
+class DueMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The expiry index's cursor. The record exists only while the index has entries."""
+
+    format: Literal[1]
+    slot_ms: TimeMs
+    number: U64
+    entries: U64
+
+
+class DueSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The header of one time slot of the expiry index."""
+
+    format: Literal[1]
+    next_number: U64
+    entries: U64
+
+
+PENDING_RECORD: Final = Codec(PendingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 2_048)
+DEAL_RECORD: Final = Codec(DealRecord, bytes_max=160)
+DUE_MARK: Final = Codec(DueMark, bytes_max=32)
+DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
+
+
+def pending_key(bank: int, account: bytes, id_: bytes) -> bytes:
+    """Return the state key of a pending instruction, given its payer's bank, payer and id."""
+    return PENDING + bank.to_bytes(4, "big") + account + id_
+
+
+def deal_key(instruction: Instruction) -> bytes:
+    """Return the state key of a deal, which depends only on its name and its two debtors."""
+    debtors = sorted({leg.debtor for leg in instruction.legs})
+    return DEAL + _DEAL.hash(instruction.request + b"".join(debtors))
+
+
+def terms_digest(instruction: Instruction) -> bytes:
+    """Return the digest of what both sides of a deal must agree on: its legs and its deadline."""
+    return _TERMS.hash(DEAL_RECORD.encode((instruction.legs, instruction.settle_by_ms)))
+
+
+def due_slot_key(slot_ms: int) -> bytes:
+    """Return the state key of a time slot's header."""
+    return DUE + slot_ms.to_bytes(8, "big")
+
+
+def due_entry_key(position: DuePosition) -> bytes:
+    """Return the state key of an index entry. Its value is the key of the record that is due."""
+    return due_slot_key(position[0]) + position[1].to_bytes(8, "big")

@@ -1,0 +1,228 @@
+"""The transaction types of protocol level 4: limit rows, customers, restrictions and seizures.
+
+`tallystick.contracts.aml.measures` defines what each measure observes and which rows are valid.
+"""
+
+from enum import IntEnum, IntFlag
+from itertools import pairwise
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions.envelope import (
+    NO_ACCOUNT,
+    Amount,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    Envelope,
+    Witnesses,
+)
+from tallystick.network.wire.transactions.governance import NewAsset, NewLimit, NewRole, NewTier
+
+Quantity = Annotated[int, Meta(ge=0, le=bounds.AMOUNT_MINOR_MAX)]
+OptionalAsset = Annotated[
+    str, Meta(max_length=bounds.ASSET_CODE_LENGTH_MAX, pattern=r"\A([A-Z][A-Z0-9]{2,})?\Z")
+]
+RestrictionFlags = Annotated[int, Meta(ge=0, lt=32)]
+
+
+class Period(IntEnum):
+    """The rolling period over which a limit row adds up payments."""
+
+    PAYMENT = 0
+    """Only the payment itself."""
+    HOUR = 1
+    DAY = 2
+    WEEK = 3
+    MONTH = 4
+    """31 days."""
+
+
+class LimitRow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """One limit: a measure, its threshold, and the action to take when a payment exceeds it."""
+
+    measure: Annotated[int, Meta(ge=1, lt=50)]
+    period: Annotated[int, Meta(ge=0, le=4)]
+    """A `Period` value."""
+    per_customer: bool
+    """Whether all accounts of the customer count together."""
+    threshold: Quantity
+    """In the measure's unit."""
+    action: Annotated[int, Meta(ge=1, le=3)]
+    """1 reports, 2 holds and 3 rejects."""
+    if_missing: Annotated[int, Meta(ge=0, le=3)] = 0
+    """The action if the measure needs an attestation and there is none. 0 allows the payment."""
+    wait_ms: Annotated[int, Meta(ge=0, le=bounds.ASSESSMENT_WAIT_MS_MAX)] = 0
+    """How long a node waits for that attestation. This does not affect execution."""
+    visible: bool = False
+    """Whether the customer may know this limit."""
+
+
+LimitRows = Annotated[tuple[LimitRow, ...], Meta(max_length=bounds.LIMIT_ROWS_MAX)]
+
+
+class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """The rows that replace all of the sender's rows for one asset and one tier or account."""
+
+    asset: AssetCode
+    tier: Annotated[int, Meta(ge=0, le=3)]
+    """0 if the set is for an account."""
+    holder: Bytes20
+    """The account, or `NO_ACCOUNT` if the set is for a tier. Only a bank sets an account's rows."""
+    rows: LimitRows
+    replaces: Bytes32
+    """The digest of the current set (`control_records.set_digest`), or zeros if there is none."""
+
+
+class ChangePolicy(Envelope, frozen=True, tag=14):
+    """A transaction that atomically changes limit rows and everything that a `Change` can.
+
+    Limit rows apply from the next transaction.
+    """
+
+    for_bank: bool
+    """If true, the rows and roles are those of the sender's bank, and not of the network."""
+    limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]
+    tiers: Annotated[tuple[NewTier, ...], Meta(max_length=bounds.TIERS_CHANGED_MAX)]
+    assets: Annotated[tuple[NewAsset, ...], Meta(max_length=bounds.ASSETS_ADDED_MAX)]
+    roles: Annotated[tuple[NewRole, ...], Meta(max_length=bounds.ROLES_CHANGED_MAX)]
+    limit_sets: Annotated[tuple[LimitSet, ...], Meta(max_length=bounds.LIMIT_SETS_CHANGED_MAX)]
+    """Sorted by asset, tier and account."""
+    witnesses: Witnesses = ()
+
+
+class LinkCustomer(Envelope, frozen=True, tag=15):
+    """A transaction in which a bank permanently assigns some of its accounts to one customer."""
+
+    customer: Bytes32
+    """The customer's pseudonym, such as a keyed hash of the bank's customer number."""
+    holders: Annotated[
+        tuple[Bytes20, ...], Meta(min_length=1, max_length=bounds.CUSTOMER_ACCOUNTS_MAX)
+    ]
+    """The accounts, in ascending order."""
+    witnesses: Witnesses = ()
+
+
+class RestrictionFlag(IntFlag):
+    """What a restriction does to an account or customer."""
+
+    REVIEW = 1
+    """Every outgoing payment needs manual review."""
+    NO_DEBITS = 2
+    NO_CREDITS = 4
+    CLOSED = 8
+    """Neither debits nor credits."""
+    BLOCK_AMOUNT = 16
+    """A given amount cannot be spent."""
+
+
+class Restrict(Envelope, frozen=True, tag=16):
+    """A transaction that adds or lifts a restriction, effective from the next transaction.
+
+    A restriction is identified by `by_authority` and `reference`, so a bank cannot lift an order,
+    and lifting one order leaves the others in force.
+    """
+
+    holder: Bytes20
+    whole_customer: bool
+    """Whether the restriction is on the customer that `holder` belongs to."""
+    by_authority: bool
+    """Whether the sender acts as the freeze authority, and not as the holder's bank."""
+    reference: Bytes32
+    """The hash of the legal order, the digest of a payment with a screening hit, or any value that
+    the bank chooses, usually zeros.
+    """
+    add: RestrictionFlags
+    lift: RestrictionFlags
+    asset: OptionalAsset = ""
+    amount_minor: Quantity = 0
+    """With `asset`, the amount to block if `add` includes BLOCK_AMOUNT."""
+    witnesses: Witnesses = ()
+
+
+class Seize(Envelope, frozen=True, tag=17):
+    """A transaction that moves restricted money out of an account without its owner's consent.
+
+    It needs two signatures: two keys of the sending account, or an endorsement by `cosigner`.
+    """
+
+    holder: Bytes20
+    """The account that is debited."""
+    creditor: Bytes20
+    asset: AssetCode
+    amount_minor: Amount
+    by_authority: bool
+    reference: Bytes32
+    """With `by_authority`, the restriction under which the money is seized."""
+    cosigner: Bytes20 = NO_ACCOUNT
+    witnesses: Witnesses = ()
+
+
+class Assessment(NamedTuple):
+    """The results of a bank's off-ledger checks of one payment. None means not checked."""
+
+    score: int | None = None
+    """The fraud score in basis points."""
+    screening_hit: bool | None = None
+    monitoring_hold: bool | None = None
+    """Whether one of the bank's monitoring rules asks for manual review."""
+
+    @property
+    def value(self) -> int:
+        """The `Attest.value`: one 16-bit field per result, lowest first, which holds the result
+        plus 1, or 0 for None.
+        """
+        return sum((each + 1) << 16 * at for at, each in enumerate(self) if each is not None)
+
+    @classmethod
+    def of(cls, value: int) -> "Assessment":
+        """Decode an `Attest.value`. Every value is valid."""
+        score, hit, hold = (value >> shift & 0xFFFF for shift in (0, 16, 32))
+        return cls(
+            score - 1 if score else None, hit > 1 if hit else None, hold > 1 if hold else None
+        )
+
+
+NOT_ASSESSED: Final = Assessment()
+
+
+def controls_fault(transaction: ChangePolicy | LinkCustomer | Restrict | Seize) -> str | None:
+    """Return a message for the first inconsistency in the fields, or None if they are valid."""
+    if isinstance(transaction, ChangePolicy):
+        return _policy_fault(transaction)
+    if isinstance(transaction, LinkCustomer):
+        if transaction.customer == ZERO:
+            return "the customer's pseudonym must not be all zeros"
+        ascend = all(left < right for left, right in pairwise(transaction.holders))
+        return None if ascend else "holders must be unique and sorted in ascending order"
+    if transaction.by_authority and transaction.reference == ZERO:
+        return "the freeze authority must give the hash of its order as the reference"
+    return _restriction_fault(transaction) if isinstance(transaction, Restrict) else None
+
+
+def _policy_fault(change: ChangePolicy) -> str | None:
+    keys = [(each.asset, each.tier, each.holder) for each in change.limit_sets]
+    if any(left >= right for left, right in pairwise(keys)):
+        return "limit_sets must be unique and sorted by asset, tier and account"
+    if change.for_bank and (change.limits or change.tiers or change.assets):
+        return "a bank can change only its own limit rows and roles"
+    if change.for_bank and not (change.limit_sets or change.roles):
+        return "the bank's change has no limit rows and no roles"
+    for each in change.limit_sets:
+        if each.holder != NO_ACCOUNT and (each.tier or not change.for_bank):
+            return "only a bank can set limit rows for an account, and their tier must be 0"
+    return None
+
+
+def _restriction_fault(change: Restrict) -> str | None:
+    if change.add & change.lift or not change.add | change.lift:
+        return "a restriction must add or lift at least one flag, and cannot do both to one flag"
+    blocks = bool(change.add & RestrictionFlag.BLOCK_AMOUNT)
+    if (bool(change.asset), bool(change.amount_minor)) != (blocks, blocks):
+        return "give an asset and an amount if, and only if, the restriction blocks an amount"
+    if blocks and change.whole_customer:
+        return "an amount can be blocked on an account, but not on a customer"
+    return None

@@ -1,0 +1,168 @@
+"""The transaction types of protocol level 5: multi-leg and reserved payments, and redemption."""
+
+from enum import IntEnum, IntFlag
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions.envelope import (
+    NO_ACCOUNT,
+    Amount,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    Envelope,
+    TimeMs,
+    Witnesses,
+)
+
+
+class Leg(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """One movement of money within an instruction."""
+
+    debtor: Bytes20
+    creditor: Bytes20
+    asset: AssetCode
+    amount_minor: Amount
+
+
+class InstructionOption(IntFlag):
+    """How an instruction with one debtor and no capturer may wait."""
+
+    MAY_HOLD = 1
+    """It can be held for manual review until `settle_by_ms`."""
+    MAY_QUEUE = 2
+    """From level 6: it can wait for funds in its bank's queue until `settle_by_ms`."""
+    FOR_CUSTOMER = 4
+    """From level 6: a bank pays on behalf of a customer, so the customer cut-off applies."""
+
+
+class Instruction(Envelope, frozen=True, tag=18):
+    """A payment of up to 16 legs that all settle or all fail.
+
+    | Use | Form | Settles |
+    |---|---|---|
+    | split | the sender is the only debtor | immediately |
+    | authorization | one leg and a `capturer` | when the capturer captures it |
+    | deal | two debtors, one of them the sender | when both have sent the same terms |
+
+    Every party can see all legs.
+    """
+
+    legs: Annotated[tuple[Leg, ...], Meta(min_length=1, max_length=bounds.LEGS_MAX)]
+    settle_by_ms: TimeMs = 0
+    """The latest block time at which it can settle. 0, for none, only if it cannot be pending."""
+    request: Bytes32 = ZERO
+    """A commitment to the payment request, or zeros. For a deal, the hash of its name."""
+    capturer: Bytes20 = NO_ACCOUNT
+    options: Annotated[int, Meta(ge=0, lt=8)] = 0
+    """A combination of `InstructionOption` values."""
+    priority: Annotated[int, Meta(ge=0, le=2)] = 0
+    earliest_ms: TimeMs = 0
+    """From level 6: the earliest block time at which a queued payment can settle, or 0."""
+    witnesses: Witnesses = ()
+
+    @property
+    def is_authorization(self) -> bool:
+        return self.capturer != NO_ACCOUNT
+
+    @property
+    def counterparty(self) -> bytes | None:
+        """The other debtor of a deal, or None if this is not a deal."""
+        return next((leg.debtor for leg in self.legs if leg.debtor != self.account), None)
+
+    @property
+    def own_legs(self) -> tuple[Leg, ...]:
+        """The legs that the sender pays."""
+        return tuple(leg for leg in self.legs if leg.debtor == self.account)
+
+    @property
+    def own_amounts(self) -> tuple[int, ...]:
+        """The amount of each leg if the sender pays it, and 0 for the counterparty's legs."""
+        return tuple(leg.amount_minor if leg.debtor == self.account else 0 for leg in self.legs)
+
+    def totals(self) -> dict[str, int]:
+        """Return the minor units that the sender pays, by asset code in ascending order."""
+        totals: dict[str, int] = {}
+        for leg in self.own_legs:
+            totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
+        return dict(sorted(totals.items()))
+
+
+class ResolveAction(IntEnum):
+    """What a `Resolve` does to a pending instruction."""
+
+    RELEASE = 1
+    """A reviewer of the payer's bank releases an instruction that is held for review."""
+    DENY = 2
+    """A reviewer of the payer's bank ends any pending instruction."""
+    CANCEL = 3
+    """The payer ends its instruction. An authorization can be cancelled only after it expires."""
+    CAPTURE = 4
+    """The capturer takes all or part of an authorization. The rest returns to the payer."""
+    VOID = 5
+    """The capturer ends an authorization without taking anything."""
+
+
+class Resolve(Envelope, frozen=True, tag=19):
+    """A transaction that ends a pending instruction, which gets an outcome of its own."""
+
+    payer: Bytes20
+    payment_id: Bytes32
+    payment: Bytes32
+    """The digest of the instruction."""
+    action: Annotated[int, Meta(ge=1, le=5)]
+    """A `ResolveAction` value."""
+    asset: AssetCode
+    """The asset of the payer's first leg."""
+    amount_minor: Amount
+    """The amount to capture. For other actions the payer's total in `asset`, which is repeated so
+    that a signing device can display it.
+    """
+    witnesses: Witnesses = ()
+
+
+class Redeem(Envelope, frozen=True, tag=20):
+    """A transaction in which an issuer destroys units of its own asset that it holds."""
+
+    asset: AssetCode
+    amount_minor: Amount
+    witnesses: Witnesses = ()
+
+
+def instruction_fault(instruction: Instruction) -> str | None:
+    """Return a message for the first inconsistency in the fields, or None if they are valid."""
+    legs = instruction.legs
+    debtors = {leg.debtor for leg in legs}
+    if instruction.account not in debtors or len(debtors) > 2:
+        return "the sender must pay at least one leg, and at most one other account can pay"
+    if len({(leg.creditor, leg.asset) for leg in legs}) < len(legs):
+        return "a payee appears twice for one asset; combine those legs"
+    if max(instruction.totals().values()) > bounds.AMOUNT_MINOR_MAX:
+        return "the legs of one asset add up to more than the largest amount"
+    is_deal = len(debtors) == 2
+    if instruction.is_authorization and len(legs) > 1:
+        return "an authorization must have exactly one leg"
+    if instruction.capturer == instruction.account:
+        return "the payer cannot be the capturer of its own authorization"
+    if is_deal and instruction.request == ZERO:
+        return "a deal must have a name"
+    return _waiting_fault(instruction, reserves=is_deal or instruction.is_authorization)
+
+
+def _waiting_fault(instruction: Instruction, reserves: bool) -> str | None:
+    options, settle_by_ms = instruction.options, instruction.settle_by_ms
+    queues = options & InstructionOption.MAY_QUEUE
+    if reserves and options:
+        return "an authorization or deal cannot also be held for review or queued"
+    if queues and len(instruction.legs) > 1:
+        return "a payment that may be queued must have exactly one leg"
+    if instruction.earliest_ms and not (queues and instruction.earliest_ms <= settle_by_ms):
+        return "earliest_ms requires a payment that may be queued, and must not exceed settle_by_ms"
+    if not settle_by_ms and (reserves or queues or options & InstructionOption.MAY_HOLD):
+        return "an instruction that can be pending must have a settle_by_ms"
+    if settle_by_ms > instruction.valid_until_ms + bounds.PENDING_MS_MAX:
+        return "settle_by_ms must be at most 30 days after valid_until_ms"
+    return None
