@@ -177,6 +177,15 @@ class BlockingWallet:
     attest = _blocking(Wallet.attest)
     limits = _blocking(Wallet.limits)
 
+    # Restrictions and customers
+    restrict = _blocking(Wallet.restrict)
+    lift = _blocking(Wallet.lift)
+    link_customer = _blocking(Wallet.link_customer)
+    plan_seizure = _blocking(Wallet.plan_seizure)
+    seize = _blocking(Wallet.seize)
+    endorse = _blocking(Wallet.endorse)
+    assign_bank_role = _blocking(Wallet.assign_bank_role)
+
     # Governance
     plan_change = _blocking(Wallet.plan_change)
     change = _blocking(Wallet.change)

@@ -23,6 +23,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet._api.controls import ControlsMixin
 from tallystick.wallet._api.holds import HoldsMixin
 from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet.argument_checks import (
@@ -66,7 +67,7 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 
-class Wallet(PaymentRequestsMixin, HoldsMixin):
+class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or

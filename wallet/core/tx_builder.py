@@ -28,6 +28,7 @@ from tallystick.network.wire.transactions import (
     Attest,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
     Issue,
     NewAsset,
@@ -431,12 +432,13 @@ def _bare(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
-    if isinstance(transaction, Change):
+    if isinstance(transaction, Change | ChangePolicy):
         lists = {
             name: tuple(
                 msgspec.structs.replace(each, replaces=ZERO) for each in getattr(transaction, name)
             )
-            for name in ("limits", "tiers", "roles")
+            for name in ("limits", "tiers", "roles", "limit_sets")
+            if hasattr(transaction, name)
         }
         transaction = msgspec.structs.replace(transaction, **lists)
     return msgspec.structs.replace(transaction, valid_until_ms=0, witnesses=())

@@ -44,6 +44,21 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
             "upgrade them first"
         ),
     ),
+    4: (
+        "limits per account or customer, over up to a month, that apply to every kind of payment",
+        "banks set stricter limits of their own, and restrict accounts and customers",
+        "the freeze authority restricts accounts and seizes money under a legal order",
+        "a network or bank can require a second person to endorse each change of limits",
+        (
+            "payments can be rejected with the new reasons DECLINED and LIMIT_EXCEEDED: upgrade "
+            "apps and services first"
+        ),
+    ),
+    5: (
+        "split payments, authorization and capture, and delivery versus payment",
+        "a payment can be held for review for up to 30 days, and an issuer can redeem its units",
+        "apps built on an earlier release cannot verify the new payments: upgrade payees first",
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 

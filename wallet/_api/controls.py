@@ -1,0 +1,332 @@
+"""`Wallet` methods for restrictions, customers, seizures and endorsements (protocol level 4).
+
+    await bank.restrict(account, RestrictionFlag.NO_DEBITS)
+    await bank.lift(account)
+
+The ledger enforces who may send each transaction. `core.control_builder` builds them.
+"""
+
+from collections.abc import Sequence
+from decimal import Decimal
+
+from tallystick.network.proofs.governance_records import ROLE, replaced
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Seize, Subject, Transaction
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
+from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
+from tallystick.wallet.core import control_builder, hold_builder
+from tallystick.wallet.core.control_builder import ALL_FLAGS, hash_from
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.tx_builder import Parts
+from tallystick.wallet.errors import NotSent
+
+Hash = bytes | str
+"""32 bytes or 64 hex digits."""
+
+
+class ControlsMixin(GovernanceMixin):
+    """The `Wallet` methods that a bank's reviewers and the freeze authority use."""
+
+    async def restrict(
+        self,
+        holder: AccountId | str,
+        flags: RestrictionFlag,
+        *,
+        amount: str | Decimal | None = None,
+        asset: str = "",
+        customer: bool = False,
+        reference: Hash | None = None,
+        order: Hash | None = None,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Restrict an account or its customer, effective from the next transaction.
+
+        The wallet's account must be a reviewer at the holder's bank or, with `order`, the freeze
+        authority. The holder is not notified. Requires protocol level 4.
+
+        Args:
+            holder: The account to restrict.
+            flags: The `RestrictionFlag` values to add.
+            amount: For BLOCK_AMOUNT, the amount to block. It replaces an amount that is already
+                blocked under the same reference or order.
+            asset: For BLOCK_AMOUNT, the asset code.
+            customer: Whether to restrict all accounts of the holder's customer.
+            reference: 32 bytes that distinguish this restriction from the bank's others.
+            order: For the freeze authority, the SHA-256 hash of the legal order.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        await self._know(asset)
+        with refusing():
+            draft = control_builder.restrict(
+                self.terms,
+                account=self.account,
+                holder=account_from(holder),
+                add=flags,
+                whole_customer=customer,
+                by_authority=order is not None,
+                reference=_grounds(reference, order),
+                amount=amount,
+                asset=asset,
+                id=id_from(id),
+                now_ms=self._time_ms(),
+            )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def lift(
+        self,
+        holder: AccountId | str,
+        flags: RestrictionFlag = ALL_FLAGS,
+        *,
+        customer: bool = False,
+        reference: Hash | None = None,
+        order: Hash | None = None,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Lift one restriction, or some of its flags. Other restrictions stay in force.
+
+        Args:
+            holder: The restricted account.
+            flags: The `RestrictionFlag` values to lift. Defaults to all of them.
+            customer: Whether the restriction is on the holder's customer.
+            reference: The reference of the bank's restriction. For a screening hit, this is the
+                digest of the declined payment.
+            order: For the freeze authority, the hash of the order to lift.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. The reason NO_RESTRICTION means that the sender has
+            no such restriction.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        with refusing():
+            draft = control_builder.restrict(
+                self.terms,
+                account=self.account,
+                holder=account_from(holder),
+                lift=flags,
+                whole_customer=customer,
+                by_authority=order is not None,
+                reference=_grounds(reference, order),
+                id=id_from(id),
+                now_ms=self._time_ms(),
+            )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def link_customer(
+        self,
+        customer: Hash,
+        accounts: Sequence[AccountId | str],
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Permanently assign accounts of the wallet's bank to one customer.
+
+        Limits per customer then count these accounts together, including their earlier payments.
+
+        Args:
+            customer: The customer's pseudonym, from `customer_pseudonym`.
+            accounts: The accounts to link. A customer can have up to 32.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. The reason ALREADY_LINKED means that an account
+            belongs to another customer, and that no account was linked.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        with refusing():
+            draft = control_builder.link_customer(
+                self.terms,
+                account=self.account,
+                customer=hash_from(customer, "the customer's pseudonym"),
+                holders=[account_from(each) for each in accounts],
+                id=id_from(id),
+                now_ms=self._time_ms(),
+            )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def plan_seizure(
+        self,
+        holder: AccountId | str,
+        creditor: AccountId | str,
+        amount: str | Decimal,
+        asset: str,
+        *,
+        reference: Hash | None = None,
+        order: Hash | None = None,
+        cosigner: AccountId | str | None = None,
+        id: PaymentId | str | None = None,  # noqa: A002
+        valid_for_s: int | None = None,
+    ) -> Seize:
+        """Build a transaction that moves restricted money, without signing or sending it.
+
+        A seizure needs two signatures. Either `cosigner` calls `endorse` before you call `seize`,
+        or two keys of the wallet's account sign it (see `wallet.core.approvals`).
+
+        Args:
+            holder: The account to debit.
+            creditor: The account to credit. A bank must use one of its own accounts whose debits
+                are stopped.
+            amount: The amount, as a string such as "12.50" or a `Decimal`.
+            asset: The asset code.
+            reference: The reference of the bank's restriction that covers the amount.
+            order: For the freeze authority, the hash of the order that covers the amount.
+            cosigner: A second reviewer at the sender's institution.
+            id: The idempotency key, as in `pay`. Random by default.
+            valid_for_s: The number of seconds within which the seizure must be ordered.
+
+        Returns:
+            The unsigned transaction.
+
+        Raises:
+            NotSent: An argument is invalid.
+        """
+        await self._know(asset)
+        with refusing():
+            return control_builder.seize(
+                self.terms,
+                account=self.account,
+                holder=account_from(holder),
+                creditor=account_from(creditor),
+                amount=amount,
+                asset=asset,
+                by_authority=order is not None,
+                reference=_grounds(reference, order),
+                cosigner=NO_ACCOUNT if cosigner is None else account_from(cosigner),
+                id=id_from(id),
+                now_ms=self._time_ms(),
+                valid_for_ms=milliseconds(valid_for_s),
+            )
+
+    async def seize(self, planned: Seize, *, timeout_s: float | None = None) -> Outcome:
+        """Sign and submit a seizure that its cosigner has endorsed.
+
+        Args:
+            planned: The result of `plan_seizure`.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome.
+
+        Raises:
+            NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        return await self._sign_and_send(planned, True, "final", timeout_s)
+
+    async def endorse(
+        self,
+        what: PlannedChange | Transaction | TxDigest | str,
+        *,
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Endorse a change of limits as its author, or a seizure as its cosigner.
+
+        The endorsement covers exactly this transaction, including its id and deadline, and cannot
+        be withdrawn. Another account with other keys must then sign and send the transaction.
+
+        Args:
+            what: The planned change, the unsigned transaction, or its digest.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The endorsement's outcome. The reason NOT_APPROVED means that the wallet's account is
+            neither a limit author nor a reviewer.
+
+        Raises:
+            NotSent: The wallet's account is the transaction's sender, or the digest is malformed.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The endorsement may still settle. Pass the error to `resolve`.
+        """
+        what = what.transaction if isinstance(what, PlannedChange) else what
+        if not isinstance(what, bytes | str):
+            if what.account == self.account:
+                detail = "an account cannot endorse its own transaction; nothing was sent"
+                raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
+            what = self.digester.digest(what)
+        with refusing():
+            draft = hold_builder.attest(
+                self.terms,
+                account=self.account,
+                payment=TxDigest(hash_from(what, "the digest")),
+                subject=Subject.ENDORSEMENT,
+                value=1,
+                basis=ZERO,
+                now_ms=self._time_ms(),
+            )
+        return await self._sign_and_send(draft, True, "final", timeout_s)
+
+    async def assign_bank_role(
+        self,
+        role: str,
+        holder: AccountId | str | None,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Assign or vacate a role of the wallet's bank. The wallet must use the root account.
+
+        Args:
+            role: "attester", which attests to scores and screening results, or "limit-author",
+                which must endorse every change to the bank's limits.
+            holder: An account of the bank, or None to vacate the role.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
+        """
+        if role not in control_builder.BANK_ROLES:
+            known = " and ".join(control_builder.BANK_ROLES)
+            raise NotSent(RejectReason.UNKNOWN_ROLE, f"a bank's roles are {known}, not {role!r}")
+        bank = (await self.balance()).participant
+        current = await self._value(f"bank-role/{bank}/{role}", ROLE)
+        account = NO_ACCOUNT if holder is None else account_from(holder)
+        draft = control_builder.change_policy(
+            self.terms,
+            Parts(roles=(NewRole(role, account, 0, replaced(current)),)),
+            for_bank=True,
+            account=self.account,
+            id=id_from(id),
+            now_ms=self._time_ms(),
+        )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+
+def _grounds(reference: Hash | None, order: Hash | None) -> bytes:
+    """Return the reference that identifies a restriction on the ledger."""
+    if order is None:
+        return ZERO if reference is None else hash_from(reference, "the reference")
+    if reference is not None:
+        raise NotSent(RejectReason.BAD_FIELD, "give either a reference or an order, not both")
+    return hash_from(order, "the order's hash")

@@ -1,0 +1,186 @@
+"""Builds the transactions of protocol level 4: policy changes, customer links, restrictions,
+seizures and endorsements.
+
+The ledger enforces who may send each of them. `tx_builder` handles amounts and common fields.
+"""
+
+import hashlib
+import hmac
+import unicodedata
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Final, TypeVar, cast
+
+from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    ChangePolicy,
+    LinkCustomer,
+    Restrict,
+    Seize,
+)
+from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.network.wire.transactions.controls import LimitSet, RestrictionFlag, controls_fault
+from tallystick.wallet.core.tx_builder import Parts, Terms, check_account, envelope_of
+from tallystick.wallet.errors import own_errors
+
+T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
+
+CUSTOMER_KEY_BYTES: Final = 32
+
+BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR)
+
+NO_FLAGS: Final = RestrictionFlag(0)
+ALL_FLAGS: Final = ~NO_FLAGS
+
+_SIGNATURE_BYTES: Final = 104
+"""An upper bound on the encoded size of one signature with its key."""
+
+
+@own_errors
+def change_policy(
+    terms: Terms,
+    parts: Parts,
+    limit_sets: Sequence[LimitSet] = (),
+    *,
+    for_bank: bool,
+    account: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    valid_for_ms: int | None = None,
+) -> ChangePolicy:
+    """Build an unsigned change of the network's or a bank's limit rows and roles.
+
+    `limit_sets` may be in any order. Raises `NotSent` if the signed change could be too large.
+    """
+    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    ordered = tuple(sorted(limit_sets, key=lambda each: (each.asset, each.tier, each.holder)))
+    lists = parts.limits, parts.tiers, parts.assets, parts.roles
+    draft = _checked(ChangePolicy(*envelope, for_bank, *lists, ordered))
+    if len(encode(draft)) + bounds.SIGNATURES_MAX * _SIGNATURE_BYTES > bounds.TRANSACTION_BYTES_MAX:
+        raise Refused(
+            RejectReason.OVERSIZED, "the change does not fit in one transaction: split the file"
+        )
+    return draft
+
+
+@own_errors
+def link_customer(
+    terms: Terms,
+    *,
+    account: AccountId,
+    customer: bytes,
+    holders: Sequence[AccountId],
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    valid_for_ms: int | None = None,
+) -> LinkCustomer:
+    """Build an unsigned transaction that permanently assigns accounts to a customer's pseudonym."""
+    for holder in holders:
+        check_account("each account", holder)
+    ordered = tuple(sorted(set(holders)))
+    if not 1 <= len(ordered) <= bounds.CUSTOMER_ACCOUNTS_MAX:
+        detail = f"link 1 to {bounds.CUSTOMER_ACCOUNTS_MAX} accounts, not {len(ordered)}"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    return _checked(LinkCustomer(*envelope, hash_from(customer, "the pseudonym"), ordered))
+
+
+@own_errors
+def restrict(
+    terms: Terms,
+    *,
+    account: AccountId,
+    holder: AccountId,
+    add: RestrictionFlag = NO_FLAGS,
+    lift: RestrictionFlag = NO_FLAGS,
+    whole_customer: bool = False,
+    by_authority: bool = False,
+    reference: bytes = ZERO,
+    amount: Decimal | str | None = None,
+    asset: str = "",
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    valid_for_ms: int | None = None,
+) -> Restrict:
+    """Build an unsigned transaction that adds or lifts restrictions. `amount` and `asset` belong to
+    BLOCK_AMOUNT.
+    """
+    check_account("holder", holder)
+    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    target = holder, whole_customer, by_authority, hash_from(reference, "the reference")
+    amount_minor = 0 if amount is None else terms.minor(amount, asset)
+    return _checked(Restrict(*envelope, *target, int(add), int(lift), asset, amount_minor))
+
+
+@own_errors
+def seize(
+    terms: Terms,
+    *,
+    account: AccountId,
+    holder: AccountId,
+    creditor: AccountId,
+    amount: Decimal | str,
+    asset: str,
+    by_authority: bool = False,
+    reference: bytes = ZERO,
+    cosigner: bytes = NO_ACCOUNT,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    valid_for_ms: int | None = None,
+) -> Seize:
+    """Build an unsigned transaction that moves restricted money from `holder` to `creditor`."""
+    for name, each in (("holder", holder), ("creditor", creditor), ("cosigner", cosigner)):
+        check_account(name, each)
+    if holder == creditor:
+        raise Refused(RejectReason.SAME_ACCOUNT)
+    if cosigner == account:
+        raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
+    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    money = holder, creditor, asset, terms.minor(amount, asset)
+    grounds = by_authority, hash_from(reference, "the reference")
+    return _checked(Seize(*envelope, *money, *grounds, cosigner))
+
+
+@own_errors
+def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
+    """Derive a customer's 32-byte pseudonym from the bank's secret key and customer number.
+
+    Letter case, character width and white space are ignored, because an account can never move to
+    another customer. Leading zeros and punctuation are significant.
+
+    Raises:
+        NotSent: The key is not 32 bytes long, or the customer number is empty.
+    """
+    if len(key) != CUSTOMER_KEY_BYTES:
+        detail = f"the customer key must be {CUSTOMER_KEY_BYTES} bytes, got {len(key)}"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    text = unicodedata.normalize("NFKC", customer_number).casefold()
+    number = "".join(each for each in text if unicodedata.category(each)[0] not in "ZC")
+    if not number:
+        raise Refused(RejectReason.BAD_FIELD, "the customer number is empty")
+    return hmac.digest(key, b"tallystick/customer\0" + number.encode(), hashlib.sha256)
+
+
+def hash_from(value: bytes | str, name: str) -> bytes:
+    """Parse 32 bytes or 64 hex digits, or raise `Refused` with `name` in the message."""
+    if isinstance(value, str):
+        try:
+            value = bytes.fromhex(value.strip().removeprefix("0x"))
+        except ValueError:
+            value = b""
+    if len(value) != 32:
+        raise Refused(RejectReason.BAD_FIELD, f"{name} must be 32 bytes or 64 hex digits")
+    return value
+
+
+def _checked(draft: T) -> T:
+    fault = controls_fault(draft)
+    if fault is not None:
+        raise Refused(RejectReason.BAD_FIELD, fault)
+    return cast("T", decode(encode(draft)))
