@@ -75,6 +75,7 @@ nav:
       - guides/change-limits.md
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
+      - guides/investigate-cases.md
       - guides/data-subject-requests.md
       - JavaScript package: repository/js/package/README.md
   - Operations:
@@ -87,6 +88,7 @@ nav:
       - operations/keys.md
       - operations/monitoring.md
       - operations/logs.md
+      - operations/access-log.md
       - operating/alarms.md
       - operations/backup-and-recovery.md
       - operations/books-backup.md
