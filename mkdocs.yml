@@ -75,6 +75,7 @@ nav:
       - guides/change-limits.md
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
+      - guides/sanctions-screening.md
       - guides/investigate-cases.md
       - guides/data-subject-requests.md
       - JavaScript package: repository/js/package/README.md
@@ -147,6 +148,7 @@ nav:
           - node/storage: repository/node/storage/DESIGN.md
           - services/books: repository/services/books/DESIGN.md
           - services/fraud: repository/services/fraud/DESIGN.md
+          - services/fraud/screening: repository/services/fraud/screening/DESIGN.md
           - services/iso: repository/services/iso/DESIGN.md
           - services/personal_data: repository/services/personal_data/DESIGN.md
           - services/relay: repository/services/relay/DESIGN.md

@@ -8,6 +8,7 @@ two matchers alternate.
 import argparse
 import random
 import time
+from collections.abc import Callable
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
@@ -60,7 +61,7 @@ def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     folded = [name.casefold() for each in entries for name in (each.name, *each.aliases)]
     index = NameIndex(lists)
     listed = [misspelled(each.name, rng) for each in rng.choices(entries, k=options.queries // 2)]
-    matchers = {
+    matchers: dict[str, Callable[[str], object]] = {
         "Tallystick": lambda name: index.search(name, DEFAULT_THRESHOLD),
         "rapidfuzz WRatio": lambda name: process.extract(
             name.casefold(), folded, scorer=fuzz.WRatio, score_cutoff=BASELINE_THRESHOLD, limit=None

@@ -2,7 +2,9 @@
 of a file.
 """
 
+import json
 import re
+import subprocess
 import time
 import uuid
 from collections import Counter
@@ -12,7 +14,7 @@ from signal import SIGTERM
 import pytest
 
 from localnet.gateway import LocalHub, own_account, wallet_of
-from localnet.network import LocalNetwork
+from localnet.network import ChildProcess, LocalNetwork, tallystick
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
 from tests.unit.network.iso20022.samples import BETWEEN, UETR, agent, document
@@ -233,3 +235,45 @@ def test_a_report_is_asked_for_and_answered(hub: LocalHub) -> None:
 def test_a_stopped_hub_ends_in_order(hub: LocalHub) -> None:
     assert hub.process is not None
     assert hub.process.stop(SIGTERM, 20) == 0
+
+
+def screening(hub: LocalHub, *words: str) -> dict:
+    command = tallystick("fraud", "screening", *words, "--bank", hub.bank, "--json")
+    done = subprocess.run(command, cwd=hub.folder, capture_output=True, text=True, check=False)
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+@pytest.mark.slow
+def test_both_banks_find_a_listed_name_in_a_message(hubs: tuple[LocalHub, LocalHub]) -> None:
+    """Each bank's gateway passes the names to that bank's fraud service."""
+    services = []
+    try:
+        for hub in hubs:
+            (hub.folder / "fraud.toml").write_text('books = "books.toml"\nlisten = "127.0.0.1:0"\n')
+            (hub.folder / "list.csv").write_text(
+                "id,schema,name,aliases\nNK-1,Person,Oskel Varnik,\n"
+            )
+            screening(hub, "import", "opensanctions", "list.csv", "--name", "test")
+            command = tallystick(
+                "fraud", "run", "--config", str(hub.folder / "fraud.toml"), "--json"
+            )
+            services.append(
+                ChildProcess.start("fraud", command, hub.folder / "fraud.log", announces=True)
+            )
+        for each in services:
+            each.wait_for_announcement()
+        message = payment(*new_uetrs(1)).replace(b"Boulangerie Petit", b"Oskel Varnick")
+        # No limit row enforces screening on this network, so the payment settles.
+        assert "ACSC" in answered(hubs[0], message)
+        for hub in hubs:
+            wait_for(lambda hub=hub: screening(hub, "status")["hits"]["open"] == 1, hub.bank)
+    finally:
+        for each in services:
+            each.stop()
+        for hub in hubs:
+            screening(hub, "remove", "test")
+    for hub in hubs:
+        assert (
+            "varnick" not in "".join(each.read_text() for each in hub.folder.glob("*.log")).lower()
+        )
