@@ -14,13 +14,16 @@ import msgspec
 
 from tallystick.contracts import BlockResult
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account
+from tallystick.network.proofs.control_records import CONTROLS, CUSTOMER
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, WINDOWS_KEY, window_key
+from tallystick.network.proofs.pending_records import DEAL, DUE, PENDING
 from tallystick.network.proofs.state_map import StateMap, leaf_hash
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, Accounts, decode_row, leaves_of
+from tallystick.node.core.ledger.key_filter import KeyFilter
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.ledger.state_loader import leaves_in
 from tallystick.node.core.ledger.used_ids import TakenIds
@@ -30,7 +33,7 @@ from tallystick.node.core.ports import Pairs
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_MANY = b"waiting/", b"attested/"
+_MANY = b"waiting/", b"attested/", CONTROLS, CUSTOMER, PENDING, DEAL, DUE
 """Key prefixes of records that are not cached in memory, because they can be numerous and each is
 read only a few times.
 """
@@ -39,7 +42,7 @@ read only a few times.
 class CertifiedState:
     """The certified state of one ledger. Only `apply` modifies it."""
 
-    __slots__ = ("_records", "_rows", "_without_id", "account", "accounts", "ids", "map", "taken", "windows")  # fmt: skip
+    __slots__ = ("_controls", "_records", "_rows", "_without_id", "account", "accounts", "ids", "map", "taken", "windows")  # fmt: skip
 
     def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
         """Create an empty ledger state on top of the database.
@@ -54,9 +57,11 @@ class CertifiedState:
         self.taken = self.ids.taken
         self.windows = Windows(self.record, rows.get)
         self._records: dict[bytes, bytes] = {}
-        """Cache of the records written since startup, except those of held payments and closed
+        """Cache of the records written since startup, except those under `_MANY` and of closed
         windows. A window closes every minute, and its record is rarely read.
         """
+        self._controls = KeyFilter()
+        """The keys of all controls records."""
         self._without_id: dict[bytes, int] = {}
         """Maps the body id of each transaction that was rejected without consuming its id to its
         valid_until_ms. An entry is kept until that deadline.
@@ -74,7 +79,11 @@ class CertifiedState:
         Accounts are stored separately.
         """
         found = self._records.get(key)
-        return found if found is not None else self._rows.get(schema.RECORD + key)
+        if found is not None:
+            return found
+        if key.startswith(CONTROLS) and not self._controls.may_contain(key):
+            return None
+        return self._rows.get(schema.RECORD + key)
 
     def place_of(self, key: bytes) -> tuple[bytes, int, int] | None:
         """Return the digest, block height and index of the transaction that used an idempotency
@@ -124,7 +133,8 @@ class CertifiedState:
 
     def load_map(self) -> None:
         """Build the state Merkle tree from the accounts and other state entries in the database."""
-        self.map.load(leaves_in(self._rows.store, lambda _, stored: decode_row(stored)))
+        store = self._rows.store
+        self.map.load(leaves_in(store, lambda _, stored: decode_row(stored), self._note_key))
 
     def load(self, time_ms: int) -> None:
         """Load the in-memory state other than the Merkle tree from the database at startup.
@@ -179,6 +189,12 @@ class CertifiedState:
                 self._records.pop(key, None)
             elif not key.startswith(_MANY):
                 self._records[key] = value
+            else:
+                self._note_key(key)
+
+    def _note_key(self, key: bytes) -> None:
+        if key.startswith(CONTROLS):
+            self._controls.add(key)
 
     def _remember_without_id(self, layer: Layer) -> None:
         rejected = layer.changes.rejected_without_id
