@@ -67,7 +67,8 @@ class Submissions:
         if len(self._futures) >= SUBMISSIONS_MAX:
             raise Refused(RejectReason.OVERLOADED, submissions_max=SUBMISSIONS_MAX)
         loop, token = asyncio.get_running_loop(), next(self._tokens)
-        future = self._futures[token] = loop.create_future()
+        future: asyncio.Future[tuple[Answer, ...]] = loop.create_future()
+        self._futures[token] = future
         if not self._arrived:
             loop.call_soon(self._deliver, context=self._context)
         self._arrived.append(Submit(token, tuple(bodies), wait, participant))
