@@ -28,7 +28,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database
-from tallystick.services.books.store.screening_requests import outgoing_key
 from tallystick.services.iso import store
 from tallystick.services.iso.amounts import amount_of
 from tallystick.services.iso.bank_codes import is_same_bank
@@ -59,8 +58,7 @@ from tallystick.services.iso.payment_status import (
 )
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.returns import Returns
-from tallystick.services.iso.screening import MessageScreening, MessageToScreen
-from tallystick.services.iso.stored_messages import people_of
+from tallystick.services.iso.screening import MessageScreening
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
@@ -342,7 +340,8 @@ class PaymentProcessor:
         """Screen, send, sign, store and submit new payments to one bank."""
         ready, stopped = await self._reserved(sendings)
         until_ms = asked_ms + self._ledger.signing.validity_ms
-        await self._screen(ready, until_ms)
+        messages = [(each.row, each.message) for each in ready]
+        await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
         if self._handing is not None and bank != self._own_bank and ready:
             roots = await self._hand(self._handing, bank, ready, until_ms)
             handed = list(zip(ready, roots, strict=True))
@@ -360,18 +359,6 @@ class PaymentProcessor:
             if each.row.number not in gone
         ]
         await _run_all([self._refuse(stopped, asked_ms, report), self._submit(signed, report)])
-
-    async def _screen(self, payments: Sequence[RoutedPayment], until_ms: int) -> None:
-        """Have the names in these payments screened. Their requests are stored before anything is
-        signed, so a resubmitted payment has one too.
-        """
-        payer, messages = self._wallet.account, []
-        for each in payments:
-            people, key = people_of(each.row.people), outgoing_key(payer, each.row.key)
-            messages.append(
-                MessageToScreen(each.message.canonical, people, key, payer, None, until_ms)
-            )
-        await self._screening.wait(await self._screening.request(messages))
 
     async def _reserved(
         self, sendings: Sequence[RoutedPayment]

@@ -10,14 +10,18 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
+from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.database import Database
 from tallystick.services.books.store.screening_lists import SILENT_MS, list_versions, progress_of
 from tallystick.services.books.store.screening_requests import (
     ScreeningRequest,
     add_requests,
     count_unscreened,
+    outgoing_key,
 )
 from tallystick.services.iso.named_parties import parties_in
+from tallystick.services.iso.store import Row
+from tallystick.services.iso.stored_messages import people_of
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 POLL_S: Final = 0.05
@@ -44,6 +48,18 @@ class MessageScreening:
     ) -> None:
         self._database, self._vault, self._bank, self._now_ms = database, vault, bank, now_ms
 
+    async def screen_outgoing(
+        self, payer: bytes, payments: Sequence[tuple[Row, Message]], until_ms: int
+    ) -> None:
+        """Have the names in these payments screened. Call this before signing them, so that a
+        resubmitted payment has a stored request too.
+        """
+        messages = []
+        for row, message in payments:
+            people, key = people_of(row.people), outgoing_key(payer, row.key)
+            messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
+        await self._wait(await self.request(messages))
+
     async def request(self, messages: Sequence[MessageToScreen]) -> list[bytes]:
         """Durably store the messages' parties. Return the keys of the stored requests."""
         if not messages or not await self._database.read(list_versions, self._bank):
@@ -52,7 +68,7 @@ class MessageScreening:
         await self._database.keep(add_requests, self._vault, requests)
         return [each.key for each in messages]
 
-    async def wait(self, keys: Sequence[bytes]) -> None:
+    async def _wait(self, keys: Sequence[bytes]) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
 
         A node waits only milliseconds for an attestation, which is too short to match the names of
