@@ -6,7 +6,7 @@ from typing import Final
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cases.officer import user_name
+from tallystick.services.books.officer import user_name
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.access_log import Access, AccessAction, append_access
 from tallystick.services.books.store.case_tables import OPERATOR

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import Outcome
-from tallystick.services.books.cases.officer import Officer
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.officer import Officer
 from tallystick.services.books.store.alerts import (
     AlertDetails,
     AlertSide,

@@ -140,6 +140,26 @@ def test_no_page_has_a_serious_fault_of_accessibility(
     assert found == []
 
 
+def test_an_officer_closes_a_case_on_a_phone(
+    browser: Browser, stage: PagesStage, day: Everyday
+) -> None:
+    officer = stage.token("read:own compliance", day.alice.bank)
+    with signed_in(browser, stage, officer, viewport=PHONE) as tab:
+        tab.click("nav >> text=Cases")
+        tab.fill("#new-account", day.alice.account.hex())
+        tab.fill("#new-reason", "A branch reported unusual payments.")
+        tab.click("button:text('Open case')")
+        expect(tab.locator(".flow svg").first).to_be_visible()
+        tab.check("text=Not suspicious")
+        tab.fill("#reason", "The invoices match.")
+        tab.click("button:text('Close case')")
+        expect(tab.locator("button:text('Reopen case')")).to_be_visible()
+        for path in ("/cases/1", "/cases?state=all", "/access-log?verify=yes"):
+            tab.goto(address(stage, path))
+            assert tab.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], path
+            assert not AXE.is_file() or faults(tab) == []
+
+
 def test_a_clerk_keeps_payees_on_a_phone(
     browser: Browser, stage: PagesStage, day: Everyday
 ) -> None:

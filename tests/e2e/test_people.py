@@ -1,5 +1,6 @@
 """The data subject request guide runs as written: a customer's data is exported and then erased."""
 
+import asyncio
 import re
 import subprocess
 from collections.abc import Iterator
@@ -11,7 +12,11 @@ from typer.testing import CliRunner
 
 from tallystick import receipt_from_bytes
 from tallystick.__main__ import app
+from tallystick.cli.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.queries.access_log import verify_log
+from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.store.alerts import AlertSource, NewAlert, raise_alerts
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.unit.cli.whole_command import have_whole_command
@@ -90,3 +95,32 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     receipt = receipt_from_bytes((net.folder / "proof.json").read_bytes())
     assert decode(receipt.transaction).payload_root.hex() == digest
     assert "already" in run(certify)
+
+
+@pytest.mark.slow
+def test_the_service_opens_a_case_that_prevents_erasure_and_is_not_exported(
+    net: RunningNetwork,
+) -> None:
+    account, config = net.open_account("bank-a", LocalSigner.generate()), "books/books.toml"
+
+    async def raise_alert(books: Books, _: object) -> None:
+        bank = next(each.id for each in books.genesis.participants if each.name == "bank-a")
+        alert = NewAlert(AlertSource.RULE, bank, "key", "Pass-through", 1, account)
+        await books.database.keep(raise_alerts, [alert])
+        async with asyncio.timeout(60):
+            while (await books.database.read(verify_log, books.keys, bank)).entries < 2:
+                await asyncio.sleep(0.2)
+
+    run_with_books(Path(config), False, raise_alert)
+    assert "case 1 event 2: alert" in run(f"tallystick cases access-log BANK-A --config {config}")
+    verify = f"tallystick cases verify-log bank-a --config {config}"
+    head = run(verify).split()[-1]
+    assert "3 entries verified" in run(f"{verify} --head {head}")
+    assert "rewritten" in run(f"{verify} --head 2:{'0' * 64}", 1)
+    assert "unknown log" in run(f"tallystick cases verify-log nobody --config {config}", 1)
+
+    person = f"{account.hex()} --config {config}"
+    run(f"tallystick people export {person} --output mule.json")
+    assert not re.search("case|compliance|Pass-through", Path("mule.json").read_text())
+    assert "is open" in run(f"tallystick people erase {person} --certificate mule --yes", 1)
+    assert "export" in run(f"tallystick cases access-log operator --config {config} --limit 1")

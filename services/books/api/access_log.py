@@ -11,11 +11,11 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL, Handler
 from tallystick.server.http.route import Route
 from tallystick.services.books.access_recorder import AccessRecorder
+from tallystick.services.books.api.case_filters import Period, access_query
 from tallystick.services.books.api.dependencies import BOOKS, viewer_in
 from tallystick.services.books.api.query_parameters import parse_time_parameter, query_of
 from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.cases.filters import Period, access_query
 from tallystick.services.books.queries.access_log import access_entries, log_of, verify_log
 from tallystick.services.books.store.access_log import AccessAction
 

@@ -1,4 +1,4 @@
-"""Pydantic models of the case routes. `cases.documents` builds the responses."""
+"""Pydantic models of the case routes. `case_documents` builds the responses."""
 
 from typing import Annotated, Literal
 
@@ -6,8 +6,8 @@ from pydantic import Field, StrictInt
 
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.schemas import AsOf, Minor, Model, Payment
+from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.cases.actions import CaseAction
-from tallystick.services.books.cases.views import CaseOutcome
 from tallystick.services.books.store.alerts import AlertSide, AlertSource
 from tallystick.services.books.store.cases import EventKind
 

@@ -23,17 +23,17 @@ from tallystick.services.books.api.access_log import (
     has_compliance_scope,
     period_in,
 )
+from tallystick.services.books.api.case_documents import case_file_document, summary_document
+from tallystick.services.books.api.case_export import export_case
+from tallystick.services.books.api.case_filters import Period, case_number, case_query
+from tallystick.services.books.api.case_sheets import sheet
 from tallystick.services.books.api.dependencies import BOOKS, viewer_in
 from tallystick.services.books.api.query_parameters import account_from, query_of
 from tallystick.services.books.api.request_bodies import body_of
 from tallystick.services.books.api.table_export import EXPORTS, WORKBOOK, send_table
 from tallystick.services.books.cases.actions import CaseChange, change_case, open_case
-from tallystick.services.books.cases.documents import case_file_document, summary_document
-from tallystick.services.books.cases.export import export_case
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.cases.filters import Period, case_number, case_query
-from tallystick.services.books.cases.officer import Officer, officer_of
-from tallystick.services.books.cases.sheets import sheet
+from tallystick.services.books.officer import Officer, officer_of
 from tallystick.services.books.queries.cases import case_file, list_cases
 from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.view_models import AsOf

@@ -13,9 +13,9 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
+from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.cases.filing import DEADLINE_MS, open_case_of
-from tallystick.services.books.cases.officer import Officer
-from tallystick.services.books.cases.views import CaseOutcome
+from tallystick.services.books.officer import Officer
 from tallystick.services.books.queries.cases import (
     NOBODY,
     customer_accounts,
@@ -164,8 +164,10 @@ def _event_for(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) 
             text = _required(change.text, "a reason for the decision")
             return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
         case CaseAction.REOPEN:
-            text, value = _required(change.text, "a reason for reopening"), now_ms + DEADLINE_MS
-            return replace(event, kind=EventKind.REOPENED, value=str(value), text=text)
+            text = _required(change.text, "a reason for reopening")
+            return replace(
+                event, kind=EventKind.REOPENED, value=str(now_ms + DEADLINE_MS), text=text
+            )
         case CaseAction.CLEAR_HIT | CaseAction.CONFIRM_HIT:
             if not change.alert:
                 _refuse("Specify the id of the sanctions alert.")

@@ -15,13 +15,15 @@ from typing import Final
 import msgspec
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
-from tallystick.network.proofs.receipts import Receipt, Status
+from tallystick.network.proofs.receipts import Outcome2, Receipt, Status
 from tallystick.network.proofs.verification_result import Check
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.controls import Seize
+from tallystick.network.wire.transactions.instructions import Instruction
 
 FORMAT: Final = 1
 MANIFEST_FILE: Final = "manifest.json"
@@ -184,37 +186,48 @@ def _payment_error(files: Mapping[str, bytes], verifier: Verifier, payment: _Pay
         receipt = receipt_from_bytes(files[name])
         if (failed := verifier.receipt(receipt).failed) is not None:
             return f"{name} is invalid: {failed.sentence}"
-        proven = _proven(receipt, payment)
+        proven = list(_proven(receipt))
     except Refused as refused:
         return f"{name} cannot be read as a receipt: {refused.detail}"
-    wrong = (
-        each
-        for each in _Payment.__struct_fields__
-        if getattr(proven, each) != getattr(payment, each)
-    )
-    field = next(wrong, None)
-    return None if field is None else f"the {field} of payment {payment.place} differs from {name}"
+    field = min((_differences(each, payment) for each in proven), key=len)
+    return None if not field else f"the {field[0]} of payment {payment.place} differs from {name}"
 
 
-def _proven(receipt: Receipt, stated: _Payment) -> _Payment:
-    """Return the payment that a verified receipt describes."""
+def _differences(proven: _Payment, stated: _Payment) -> list[str]:
+    """Return the fields that the case states differently. It may omit a payee or an amount."""
+    return [
+        name
+        for name in _Payment.__struct_fields__
+        if getattr(stated, name) not in (None, getattr(proven, name))
+    ]
+
+
+def _proven(receipt: Receipt) -> Iterator[_Payment]:
+    """Yield each payment that a verified receipt proves. An instruction has one per leg."""
     outcome, transaction = receipt.outcome, decode(receipt.transaction)
-    proven = msgspec.structs.replace(
-        stated,
+    bare = _Payment(
         place=f"{outcome.height}-{outcome.index}",
         time_ms=receipt.block.header.time_ms,
         status=Status(outcome.status).name.lower(),
         id=outcome.id.hex(),
         payer=_Party(outcome.account.hex()),
+        payee=None,
+        asset=None,
+        amount_minor=None,
     )
-    if not isinstance(transaction, MovesMoney):
-        return proven
-    return msgspec.structs.replace(
-        proven,
-        payee=_Party(transaction.creditor.hex()),
-        asset=transaction.asset,
-        amount_minor=str(transaction.amount_minor),
-    )
+    legs: list[tuple[bytes, bytes, str, int]] = []
+    if isinstance(transaction, Instruction):
+        legs = [(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in transaction.legs]
+    elif isinstance(transaction, MovesMoney | Seize):
+        debtor = transaction.holder if isinstance(transaction, Seize) else outcome.account
+        legs = [(debtor, transaction.creditor, transaction.asset, transaction.amount_minor)]
+    # A partial capture moves less than the signed amount.
+    moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
+    legs += [(*leg[:3], minor) for leg, minor in zip(legs, moved, strict=False)]
+    for debtor, creditor, asset, minor in legs:
+        parties = {"payer": _Party(debtor.hex()), "payee": _Party(creditor.hex())}
+        yield msgspec.structs.replace(bare, asset=asset, amount_minor=str(minor), **parties)
+    yield bare
 
 
 def _require_small(path: Path, files: int, size: int) -> None:

@@ -14,8 +14,7 @@ from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select
 
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cases.officer import Officer
-from tallystick.services.books.cases.views import (
+from tallystick.services.books.case_views import (
     AlertCount,
     AlertView,
     CaseEvent,
@@ -25,6 +24,7 @@ from tallystick.services.books.cases.views import (
     CaseSummary,
     CustomerAccount,
 )
+from tallystick.services.books.officer import Officer
 from tallystick.services.books.queries.account_history import balances
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.holds import payments_at

@@ -4,7 +4,7 @@ Each institution has its own hash chain, so it can verify its log without readin
 `queries.access_log` reads and verifies the chains.
 """
 
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from enum import StrEnum
 from hashlib import sha256
 from typing import Any, Final
@@ -61,7 +61,7 @@ def lock_head(connection: Connection, institution: int) -> Row[Any]:
 def append_access(connection: Connection, access: Access) -> int:
     """Append an entry to its institution's log, and return the entry's number."""
     subject = "".join(each for each in access.subject[:SUBJECT_MAX] if each.isprintable())
-    entry = Access(*astuple(access)[:3], str(access.action), subject, access.digest)
+    entry = replace(access, action=str(access.action), subject=subject)
     head = lock_head(connection, entry.institution)
     number: int = head.entries + 1
     chained = entry_hash(head.hash, number, entry)

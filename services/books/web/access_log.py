@@ -5,8 +5,8 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.services.books.api.case_filters import access_query
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.cases.filters import access_query
 from tallystick.services.books.queries.access_log import access_entries, log_of, verify_log
 from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.web.cases import filled_fields, selected_days

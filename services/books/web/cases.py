@@ -8,8 +8,15 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.api.case_filters import Period, case_number, case_query, choice
 from tallystick.services.books.api.cases import send_export, send_sheet
 from tallystick.services.books.api.query_parameters import account_from, number_from
+from tallystick.services.books.case_views import (
+    EVENT_NAMES,
+    OUTCOME_NAMES,
+    SOURCE_NAMES,
+    CaseOutcome,
+)
 from tallystick.services.books.cases.actions import (
     TEXT_MAX,
     CaseAction,
@@ -18,14 +25,7 @@ from tallystick.services.books.cases.actions import (
     open_case,
 )
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.cases.filters import Period, case_number, case_query, choice
-from tallystick.services.books.cases.officer import Officer, officer_of
-from tallystick.services.books.cases.views import (
-    EVENT_NAMES,
-    OUTCOME_NAMES,
-    SOURCE_NAMES,
-    CaseOutcome,
-)
+from tallystick.services.books.officer import Officer, officer_of
 from tallystick.services.books.queries.cases import STATES, case_file, list_cases
 from tallystick.services.books.web.flow_diagram import flow_diagram
 from tallystick.services.books.web.formatting import Day

@@ -61,7 +61,8 @@ async def test_authors_are_shown_but_not_stored_and_go_with_the_user(written, va
         assert "anna" not in repr(await books.database.read(lambda c, q=query: c.execute(q).all()))
     [clerk] = vault.meant("anna.clerk")
     known = await subject_data(books, KINDS, clerk)
-    assert len(known.records["authorship"]) == 6
+    actions = [record.says["action"] for record in known.records["authorship"]]
+    assert len([each for each in actions if each != "access log: decision"]) == 6
     await erase(books, KINDS, known.subject, wait_s=0)
     assert await authors() == ["(erased)"] * 6
 

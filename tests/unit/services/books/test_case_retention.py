@@ -9,9 +9,9 @@ from tallystick.cli.personal_data.report import document_of, lines_of
 from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books import key_reconciliation
+from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.cases.actions import CaseAction, CaseChange, change_case, open_case
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.cases.views import CaseOutcome
 from tallystick.services.books.erasure import confidential_obstacles, erase, subject_data
 from tallystick.services.books.person_separation import separate
 from tallystick.services.books.queries.access_log import verify_log
@@ -100,6 +100,7 @@ async def test_erasing_a_counterparty_or_an_officer_keeps_the_case(books, vault)
     assert (await key_reconciliation.compare(books)).messages() == {}
 
 
+@pytest.mark.slow
 async def test_a_case_follows_its_account_when_two_people_are_separated(books, vault):
     share_one_key(vault, account_mark(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
@@ -108,6 +109,7 @@ async def test_a_case_follows_its_account_when_two_people_are_separated(books, v
     assert (await books.ask(case_file, ANNA, 1)).history[0].text == "A victim called."
 
 
+@pytest.mark.slow
 async def test_a_restore_brings_back_cases_and_an_earlier_head_shows_what_was_lost(url, tmp_path):
     site = Site(url, tmp_path)
     async with site.running() as books:

@@ -7,11 +7,11 @@ import pytest
 from sqlalchemy import text
 
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.cases import filing
 from tallystick.services.books.cases.actions import TEXT_MAX, CaseChange, change_case, open_case
 from tallystick.services.books.cases.actions import CaseAction as Do
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.cases.views import CaseOutcome
 from tallystick.services.books.fraud_dispositions import record_disposition
 from tallystick.services.books.queries.access_log import verify_log
 from tallystick.services.books.queries.cases import CaseQuery, case_file, list_cases
@@ -155,10 +155,11 @@ async def test_the_list_filters_and_pages(books, vault):
     assert await numbers(books, now_ms=NOW + 3 * DAY_MS, state="overdue") == [3]
 
 
+@pytest.mark.slow
 async def test_a_rebuild_keeps_cases(books):
     await change_case(books, ANNA, 1, CLOSE, NOW)
     before = await books.ask(case_file, ANNA, 1)
-    await rebuild(books.database, books.genesis, lambda *_: None)
+    await rebuild(books.database, books.genesis, lambda *_: None, left_s=0)
     assert await books.ask(case_file, ANNA, 1) == before
 
 

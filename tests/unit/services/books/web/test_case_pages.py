@@ -13,8 +13,7 @@ from typer.testing import CliRunner
 from tallystick.cli.cases import cases_app
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.api import case_schemas
-from tallystick.services.books.cases import sheets
+from tallystick.services.books.api import case_schemas, case_sheets
 from tallystick.services.books.cases.export_verification import read_export, verify_export
 from tallystick.services.books.store.alerts import raise_alerts
 from tests.books.investigated import LISTED_NAME, THRESHOLD, mule_town
@@ -134,7 +133,7 @@ def test_a_case_is_withheld_if_its_view_cannot_be_logged(stage, token, officer, 
 
 
 def test_alerts_and_decisions_export_as_spreadsheets(officer, monkeypatch):
-    monkeypatch.setattr(sheets, "PAGE_ROWS", 1)
+    monkeypatch.setattr(case_sheets, "PAGE_ROWS", 1)
 
     def rows(name):
         content = officer.download(f"/case-exports/{name}?format=csv&decimal=point")

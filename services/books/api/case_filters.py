@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import account_from, number_from
-from tallystick.services.books.cases.views import CaseOutcome
+from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.queries.access_log import AccessQuery
 from tallystick.services.books.queries.cases import CaseQuery
 from tallystick.services.books.store.access_log import AccessAction

@@ -1,11 +1,11 @@
-"""Serializes cases to JSON for the API and for exports. `api.case_schemas` describes the fields."""
+"""Serializes cases to JSON for the API and for exports. `case_schemas` describes the fields."""
 
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
 from tallystick.services.books.api.serializers import payment_document
-from tallystick.services.books.cases.views import (
+from tallystick.services.books.case_views import (
     AlertView,
     CaseEvent,
     CaseFile,

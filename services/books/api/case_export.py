@@ -1,7 +1,7 @@
 """Exports a case as one folder: the case as JSON and as text, its receipts, and a manifest.
 
 The manifest lists the SHA-256 of every other file, and the access log records the manifest's own
-hash. `export_verification` checks the folder offline.
+hash. `cases.export_verification` checks the folder offline.
 """
 
 import io
@@ -15,23 +15,23 @@ from typing import Any, Final
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_hash
+from tallystick.services.books.api.case_documents import case_file_document
 from tallystick.services.books.api.serializers import payment_document
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cases.documents import case_file_document
-from tallystick.services.books.cases.export_verification import (
-    CASE_FILE,
-    FORMAT,
-    MANIFEST_FILE,
-    receipt_file,
-)
-from tallystick.services.books.cases.officer import Officer
-from tallystick.services.books.cases.views import (
+from tallystick.services.books.case_views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
     CaseEvent,
     CaseFile,
 )
+from tallystick.services.books.cases.export_verification import (
+    CASE_FILE,
+    FORMAT,
+    MANIFEST_FILE,
+    receipt_file,
+)
+from tallystick.services.books.officer import Officer
 from tallystick.services.books.queries.cases import case_file
 from tallystick.services.books.queries.holds import payments_at
 from tallystick.services.books.queries.name_lookup import bank_name

@@ -9,8 +9,8 @@ from sqlalchemy import select, tuple_
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.table_export import Table
-from tallystick.services.books.cases.officer import Officer
-from tallystick.services.books.cases.views import EVENT_NAMES, OUTCOME_NAMES, SOURCE_NAMES
+from tallystick.services.books.case_views import EVENT_NAMES, OUTCOME_NAMES, SOURCE_NAMES
+from tallystick.services.books.officer import Officer
 from tallystick.services.books.queries.cases import alert_views, event_views, select_events
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
