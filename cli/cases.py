@@ -4,6 +4,7 @@ Officers work on cases in the web pages and the API, where the access log record
 """
 
 from dataclasses import asdict
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,8 +13,6 @@ import typer
 from tallystick.cli.books import Config, Json, books_install_hint
 from tallystick.cli.books_session import CommandError, reporting_errors, run_with_books
 from tallystick.cli.output import print_result
-from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile
-from tallystick.wallet.cli.output import escape_controls, moment
 
 if TYPE_CHECKING:
     from tallystick.services.books.config import BooksConfig
@@ -31,7 +30,12 @@ Institution = Annotated[
 @cases_app.command("verify")
 def verify(
     export: Annotated[Path, typer.Argument(help="The exported folder, or its ZIP archive.")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: Annotated[
+        Path,
+        typer.Option(
+            "--genesis", "-g", envvar="TALLYSTICK_GENESIS", help="The network's genesis file."
+        ),
+    ] = Path("genesis.json"),
     digest: Annotated[
         str, typer.Option(help="The digest that the bank's access log recorded for the export.")
     ] = "",
@@ -45,11 +49,10 @@ def verify(
     Exit codes: 0 if verified, 1 if not.
     """
     from tallystick.services.books.cases.export_verification import read_export, verify_export
-    from tallystick.wallet.cli.verification_output import check_documents, show_checks
-    from tallystick.wallet.cli.wallet_factory import genesis_at
+    from tallystick.wallet.transport.network_file import load_genesis
 
     with reporting_errors(as_json):
-        result = verify_export(read_export(export), genesis_at(genesis), digest)
+        result = verify_export(read_export(export), load_genesis(genesis), digest)
     if not result.ok:
         verdict = "NOT VERIFIED"
     elif digest:
@@ -59,12 +62,11 @@ def verify(
             "VERIFIED: the payments are on the ledger. To check the alerts, notes and decisions, "
             f"compare this digest with the bank's access log:\n{result.digest}"
         )
-    if not as_json:
-        show_checks(result.checks)
-    checks = check_documents(result.checks)
-    print_result(
-        as_json, {"verified": result.ok, "digest": result.digest, "checks": checks}, verdict
+    lines = (
+        _printable(f"{'ok  ' if each.ok else 'FAIL'} {each.name:<9} {each.sentence}")
+        for each in result.checks
     )
+    print_result(as_json, {"verified": result.ok, **asdict(result)}, *lines, verdict)
     raise typer.Exit(0 if result.ok else 1)
 
 
@@ -94,8 +96,8 @@ def access_log(
         viewed = Access(whose, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
         await books.database.keep(append_access, viewed)
         lines = [
-            escape_controls(
-                f"{each.number:>6}  {moment(each.time_ms)}  {each.user}  {each.action}  "
+            _printable(
+                f"{each.number:>6}  {_moment(each.time_ms)}  {each.user}  {each.action}  "
                 f"{each.subject}  {each.digest if each.action == 'export' else ''}".rstrip()
             )
             for each in page.entries
@@ -145,6 +147,15 @@ def _institution(books: "Books", text: str) -> int:
         listed = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
         raise CommandError("BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {listed}")
     return found
+
+
+def _printable(line: str) -> str:
+    """Escape control characters, which a file name or user name could use to forge output."""
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
+
+
+def _moment(ms: int) -> str:
+    return datetime.fromtimestamp(ms // 1000, UTC).isoformat()
 
 
 def _require_books() -> None:
