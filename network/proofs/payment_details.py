@@ -20,7 +20,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import has_recent_unicode, is_printable, plain, trimmed
-from tallystick.network.wire.transactions import MovesMoney, Transaction
+from tallystick.network.wire.transactions import Instruction, Leg, MovesMoney, Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 
 _UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
@@ -93,23 +93,36 @@ class PaymentFields:
 def payment_in(
     transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
-    """Return a transaction's payment details, or None if it moves no money.
+    """Return a transaction's payment details, or None unless it is a payment with one leg.
 
     `exponents` maps the genesis assets to their decimal places. `moved_minor` is the amount
     actually moved, if known; it can be less than the signed amount when a hold is partly paid.
     """
-    if not isinstance(transaction, MovesMoney):
-        return None
-    minor = transaction.amount_minor if moved_minor is None else moved_minor
-    asset = transaction.asset
-    return Payment(
-        payer=AccountId(transaction.account),
-        payee=AccountId(transaction.creditor),
-        amount=Decimal(money.format_amount(minor, exponents.get(asset, money.decimals_of(asset)))),
-        amount_minor=minor,
-        asset=asset,
-        id=PaymentId(transaction.id),
-    )
+    legs = legs_in(transaction, exponents, moved_minor)
+    return legs[0] if len(legs) == 1 else None
+
+
+def legs_in(
+    transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
+) -> tuple[Payment, ...]:
+    """Return the details of each leg of a payment, including a deal's legs in both directions.
+
+    The arguments are those of `payment_in`. `moved_minor` applies only to a payment with one leg,
+    because several legs always settle in full.
+    """
+    legs: tuple[Leg, ...] = ()
+    if isinstance(transaction, Instruction):
+        legs = transaction.legs
+    elif isinstance(transaction, MovesMoney):
+        payer, payee = transaction.account, transaction.creditor
+        legs = (Leg(payer, payee, transaction.asset, transaction.amount_minor),)
+    details = []
+    for leg in legs:
+        minor = leg.amount_minor if moved_minor is None or len(legs) > 1 else moved_minor
+        exponent = exponents.get(leg.asset, money.decimals_of(leg.asset))
+        amount = Decimal(money.format_amount(minor, exponent))
+        details.append(Payment(leg.debtor, leg.creditor, amount, minor, leg.asset, transaction.id))
+    return tuple(details)
 
 
 def payment_of(

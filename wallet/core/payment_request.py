@@ -4,6 +4,9 @@ The ledger stores only a 32-byte commitment to the request, in the payment's `pa
 request contains 16 random bytes, so the commitment cannot be guessed without it. The payee uses the
 commitment to match a payment to its request.
 
+Version 1 asks for a plain payment. Version 2 asks for an authorization or a split. A wallet that
+knows only version 1 cannot decode it.
+
 This module defines the text format, the ids of a payer's attempts, and how a payment is matched.
 `wallet.payment_requests` pays requests.
 """
@@ -18,27 +21,43 @@ from msgspec import Meta, Struct
 
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_details import minor_of
+from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire import bounds, money
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_name
-from tallystick.network.wire.transactions import AssetCode, Bytes16, Chain
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Amount,
+    AssetCode,
+    Bytes16,
+    Bytes20,
+    Chain,
+    Instruction,
+    Leg,
+    Transaction,
+)
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payee_credential import Badge, TimeS, check_badge
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
 
 _COMMITMENT: Final = Tag(b"tallystick/payment-request")
 _ATTEMPT: Final = Tag(b"tallystick/payment-attempt")
+_SPLIT: Final = Tag(b"tallystick/split-request")
 _encode: Final = msgspec.msgpack.encode
 
 REFERENCE_LENGTH_MAX: Final = 140
 """Maximum length of a reference in characters, the same as for ISO 20022 remittance text."""
 CLOCK_MS: Final = 300_000
 """Tolerance for a payee's clock that runs ahead."""
+CAPTURE_S_MAX: Final = bounds.PENDING_MS_MAX // 1_000
+"""The longest time for which an authorization can reserve funds, in seconds."""
 ENDED: Final = "the payment request has expired; ask the payee for a new one"
 
 
@@ -83,10 +102,28 @@ class RequestVerdict(StrEnum):
     ANOTHER = "another request"
     NOT_SETTLED = "not settled"
     """The entry is not a settled payment into the payee's account."""
+    WRONG_SPLIT = "wrong split"
+    """The payment does not pay every share of the request's split."""
+    NEEDS_RECEIPT = "needs receipt"
+    """Only the receipt shows a payment's other legs or its authorized amount. Fetch the entry with
+    `receipts=True`.
+    """
 
     def __bool__(self) -> bool:
         """Return True for `PAID` only."""
         return self is RequestVerdict.PAID
+
+
+class Share(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """One payee's part of a split.
+
+    Attributes:
+        account: The payee.
+        amount_minor: The amount in minor units of the request's asset.
+    """
+
+    account: Bytes20
+    amount_minor: Amount
 
 
 class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -101,7 +138,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         made_s: Creation time in Unix seconds.
     """
 
-    form: Literal[1]
+    form: Literal[1, 2]
     chain: Chain
     badge: Badge
     """The payee credential, signed by the payee's bank."""
@@ -143,14 +180,33 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             raise Refused(
                 RejectReason.BAD_FIELD, "the request's reference contains invisible characters"
             )
+        if isinstance(found, PaymentRequest2) and (fault := terms_fault(found)):
+            raise Refused(RejectReason.BAD_FIELD, fault)
         return found
+
+    @property
+    def capture(self) -> Literal["automatic", "manual"]:
+        """ "manual" if paying the request only authorizes the amount, which the payee captures
+        later. Otherwise "automatic".
+        """
+        return "manual" if self.capture_within_s else "automatic"
+
+    @property
+    def capture_within_s(self) -> int:
+        """How long an authorization stays valid, in seconds, or 0 if capture is automatic."""
+        return self.capture_s if isinstance(self, PaymentRequest2) else 0
+
+    @property
+    def split(self) -> tuple[Share, ...]:
+        """The payees and their amounts if the request asks for a split, and otherwise empty."""
+        return self.shares if isinstance(self, PaymentRequest2) else ()
 
     @property
     def commitment(self) -> bytes:
         """The 32-byte hash that identifies this request on the ledger. It does not change when the
         payee credential is renewed.
         """
-        asked = (
+        asked: tuple[object, ...] = (
             self.form,
             self.chain,
             self.badge.account,
@@ -162,6 +218,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             self.secret,
             self.reference,
         )
+        if isinstance(self, PaymentRequest2):
+            asked += (self.capture_s, self.shares)
         return _COMMITMENT.hash(_encode(asked))
 
     @property
@@ -256,17 +314,101 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             return RequestVerdict.WRONG_ASSET
         if not self.several and paid_by not in (None, payment.place):
             return RequestVerdict.PAID_TWICE
-        paid_minor = _minor(payment.moved)
-        if self.amount_minor and paid_minor != self.amount_minor:
-            return (
-                RequestVerdict.TOO_LITTLE
-                if paid_minor < self.amount_minor
-                else RequestVerdict.TOO_MUCH
-            )
-        return RequestVerdict.TOO_LATE if payment.time_ms > self.until_ms else RequestVerdict.PAID
+        receipt: Receipt | None = getattr(payment, "receipt", None)
+        if self.form == 1:
+            return verdict_of(self, None, _minor(payment.moved), payment.time_ms)
+        if receipt is None:
+            return RequestVerdict.NEEDS_RECEIPT
+        signed = decode(receipt.transaction)
+        return verdict_of(self, signed, _minor(payment.moved), payment.time_ms)
 
 
-_TEXT: Final = ShortText(Codec(PaymentRequest, bytes_max=2_048), "TALLYSTICK", "a payment request")
+class PaymentRequest2(PaymentRequest, frozen=True):
+    """A request for an authorization or for a split. Paying it requires protocol level 5.
+
+    The payee credential covers only the payee's own account. The payee therefore signs a split, or
+    anyone could combine a genuine credential with shares that go to their own account.
+    """
+
+    form: Literal[2]
+    capture_s: Annotated[int, Meta(ge=0, le=CAPTURE_S_MAX)]
+    shares: Annotated[tuple[Share, ...], Meta(max_length=bounds.LEGS_MAX)]
+    key: Annotated[bytes, Meta(max_length=33)]
+    """For a split, one of the keys of the payee's account. Otherwise empty."""
+    signature: Annotated[bytes, Meta(max_length=64)]
+    """For a split, that key's signature on `split_digest`. Otherwise empty."""
+
+    @property
+    def split_digest(self) -> bytes:
+        """The 32-byte digest that the payee signs."""
+        return _SPLIT.hash(self.commitment)
+
+
+def terms_fault(request: PaymentRequest2) -> str | None:
+    """Return a message for the first inconsistency in a version 2 request, or None.
+
+    The caller must still check that `request.key` belongs to the payee's account.
+    """
+    accounts = [each.account for each in request.shares]
+    if bool(request.capture_s) == bool(accounts):
+        return "a version 2 request must ask for either manual capture or a split"
+    if not accounts:
+        return "only a split is signed" if request.key or request.signature else None
+    if len(accounts) < 2 or accounts != sorted(set(accounts)) or request.payee not in accounts:
+        return "a split must list the payee and other accounts, each once and in ascending order"
+    if sum(each.amount_minor for each in request.shares) != request.amount_minor:
+        return "the shares of the split do not add up to the requested amount"
+    is_complete = (len(request.key), len(request.signature)) == (33, 64)
+    if not (is_complete and verify_spend(request.key, request.split_digest, request.signature)):
+        return "the split was changed after the payee signed it; ask the payee for a new request"
+    return None
+
+
+def legs_for(request: PaymentRequest, payer: AccountId, amount_minor: int) -> tuple[Leg, ...]:
+    """Return the legs with which `payer` pays a request."""
+    shares = request.split or (Share(request.payee, amount_minor),)
+    return tuple(Leg(payer, each.account, request.asset, each.amount_minor) for each in shares)
+
+
+def verdict_of(
+    request: PaymentRequest, signed: Transaction | None, received_minor: int, time_ms: int
+) -> RequestVerdict:
+    """Compare the amounts and the time of a payment with the request that it refers to.
+
+    An authorization is compared as it was signed, because the payee chooses how much to capture and
+    when. `signed` can be None for a version 1 request.
+    """
+    legs = signed.legs if isinstance(signed, Instruction) else ()
+    capturer = signed.capturer if isinstance(signed, Instruction) else NO_ACCOUNT
+    if request.split:
+        paid = {Share(leg.creditor, leg.amount_minor) for leg in legs if leg.asset == request.asset}
+        if not paid.issuperset(request.split):
+            return RequestVerdict.WRONG_SPLIT
+        received_minor = request.amount_minor
+    elif request.capture_within_s and capturer == request.payee:
+        received_minor, time_ms = legs[0].amount_minor, 0
+    if request.amount_minor and received_minor != request.amount_minor:
+        is_short = received_minor < request.amount_minor
+        return RequestVerdict.TOO_LITTLE if is_short else RequestVerdict.TOO_MUCH
+    return RequestVerdict.TOO_LATE if time_ms > request.until_ms else RequestVerdict.PAID
+
+
+class _AllVersions(Codec[PaymentRequest]):
+    """The codec for requests, which selects the type by the version in the second byte."""
+
+    __slots__ = ()
+    _SECOND: Final = Codec(PaymentRequest2, bytes_max=2_304)
+
+    def decode(self, data: bytes) -> PaymentRequest:
+        if data[1:2] == b"\x02":
+            return self._SECOND.decode(data)
+        if b"\x02" < data[1:2] < b"\x10":
+            detail = "this payment request has a newer format; upgrade tallystick to pay it"
+            raise Refused(RejectReason.NOT_AT_THIS_LEVEL, detail)
+        return super().decode(data)
+
+
+_TEXT: Final = ShortText(_AllVersions(PaymentRequest, 2_048), "TALLYSTICK", "a payment request")
 
 
 def _minor(amount: Decimal) -> int:

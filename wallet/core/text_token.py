@@ -86,5 +86,9 @@ class ShortText(Generic[T]):
             joined = base64.b32decode(body + "=" * (-len(body) % 8))
             raw, check = joined[:-_CHECK_BYTES], joined[-_CHECK_BYTES:]
             return self._codec.decode(raw) if self._tag.hash(raw)[:_CHECK_BYTES] == check else None
-        except (binascii.Error, Refused):
+        except binascii.Error:
+            return None
+        except Refused as refused:
+            if refused.reason is RejectReason.NOT_AT_THIS_LEVEL:  # intact, but of a newer version
+                raise
             return None

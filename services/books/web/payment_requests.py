@@ -145,6 +145,9 @@ def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
     """
     genesis = visit.pages.books.genesis
     request = PaymentRequest.read(text)
+    if request.form != 1:
+        detail = "This request is for an authorization or a split. Pay it with `tallystick pay`."
+        raise Refused(RejectReason.BAD_FIELD, detail)
     bank = check_request(request, genesis, terms.chain, visit.now_ms).name
     minor = request.amount_minor
     return DisplayedRequest(request, bank, terms.text(minor, request.asset) if minor else "")
