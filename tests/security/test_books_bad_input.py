@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
+from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.api.routes import ROUTES
 from tests.books.ledgers import Everyday, everyday
 from tests.books.stage import BooksStage
@@ -70,27 +71,34 @@ def ask(connection: HTTPSConnection, path: str, token: str) -> Reply:
 
 
 PATHS = {
-    name: route.path
+    (name, route.scopes == {Scope.COMPLIANCE}): route.path
     for route in ROUTES
     if route.method == "GET" and not route.lasts
     for name, _ in route.query
 }
-"""Maps each parameter to a path that accepts it."""
+"""Maps each parameter to a path that accepts it, separately for the officers' routes."""
 
 
-@pytest.mark.parametrize("name", sorted(PATHS))
+@pytest.mark.parametrize(("name", "for_officers"), sorted(PATHS))
 def test_odd_parameters_get_an_answer_of_ours(
     stage: BooksStage,
     connection: HTTPSConnection,
     day: Everyday,
     name: str,
+    for_officers: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
-    path = PATHS[name].format(
-        account=day.bob.account.hex(), id="ab" * 32, place="14-0", commitment="cd" * 32
+    path = PATHS[name, for_officers].format(
+        account=day.bob.account.hex(),
+        id="ab" * 32,
+        place="14-0",
+        commitment="cd" * 32,
+        table="alerts",
     )
     token = stage.bank(day.bob) if path == "/v1/payees" else stage.supervisor
+    if for_officers:
+        token = stage.token("read:own compliance", day.bob.bank)
     for value in ODD:
         reply = ask(connection, f"{path}?{name}={quote(value)}", token)
         assert reply.status in (200, 400, 404, 503), (value, reply.body)
