@@ -129,12 +129,17 @@ def deliver(working: WorkingSet, credit: Credit) -> None:
     working.controls.delivered(credit)
 
 
-def is_debit_stopped(working: WorkingSet, name: bytes, asset: str, spare_minor: int) -> bool:
+def is_debit_stopped(
+    working: WorkingSet, name: bytes, asset: str, spare_minor: int, reviewed: bool = True
+) -> bool:
     """Return whether a restriction stops a debit that leaves `spare_minor` in the account.
 
-    This applies restrictions to a payment that was already pending when they were added.
+    This applies restrictions to a payment that was already pending when they were added. Unless
+    it has been `reviewed`, a restriction that requires manual review stops it too.
     """
     profile = working.controls.profiles[name, asset]
     if profile is None:
         return False
+    if profile.flags & RestrictionFlag.REVIEW and not reviewed:
+        return True
     return bool(profile.flags & STOPS_DEBITS) or spare_minor < profile.blocked_minor

@@ -1,20 +1,27 @@
 """Invariant checks that run after every executed block.
 
-They verify that money is conserved, no balance is negative, each transaction is consumed once, and
-each record type exists at the current protocol level. They read only the block's writes and share
-no code with the contracts. They stay enabled in production, where an `InvariantError` halts the
-node before it signs the block. They cost less than a microsecond per changed account.
+They verify that money is conserved, no balance is negative, each transaction is consumed once, each
+pending payment ends once, all legs of an instruction settle or none, and each record type exists at
+the current protocol level. They read only the block's writes and share no code with the contracts.
+They stay enabled in production, where an `InvariantError` halts the node before it signs the block.
+For plain payments they cost less than a microsecond per changed account.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from types import MappingProxyType
 
 import msgspec
 
 from tallystick.contracts.protocol_levels import Level
-from tallystick.contracts.state import Account, BlockResult, StateReader
+from tallystick.contracts.state import Account, BlockInput, BlockResult, StateReader
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
+from tallystick.network.proofs.postings import postings_of
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
 from tallystick.network.wire.errors import broken, invariant
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import Attest, Instruction, Payment, Transaction, Transfer
 
 _decode = msgspec.msgpack.Decoder().decode
 """An untyped decoder, so that the checks do not depend on the contracts' types."""
@@ -82,6 +89,91 @@ def _pending(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]] |
     if key.startswith(b"waiting/"):
         return key[-32:], [(_decode(fields[4])[8], fields[3])]
     return (fields[2], fields[3]) if fields[1] else None
+
+
+def check_reserved(state: StateReader, result: BlockResult) -> None:
+    """Check that the reserved totals in the payers' controls records follow their pending payments.
+
+    Payments that were held before level 4 are not part of these totals.
+    """
+    drift: dict[bytes, Counter[str]] = {}
+    for key, value in result.records.items():
+        if key.startswith((b"waiting/", b"pending/")):
+            for record, sign in ((state.record(key), -1), (value, 1)):
+                if record is not None:
+                    payer, amounts = _reserved_by(key, record)
+                    totals = drift.setdefault(payer, Counter())
+                    for code, amount in amounts:
+                        totals[code] += sign * amount
+    for payer, totals in drift.items():
+        account = result.accounts.get(payer)
+        if account is not None:
+            key = b"controls/" + payer + account.seed
+            before = state.record(key)
+            for record, sign in ((before, 1), (result.records.get(key, before), -1)):
+                for code, amount in () if record is None else _decode(record)[6]:
+                    totals[code] += sign * amount
+        invariant(
+            not any(totals.values()),
+            "an account's reserved total does not match its pending payments",
+            drift=totals,
+        )
+
+
+def _reserved_by(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]]:
+    """Return a pending record's payer, and the funds that count towards its reserved totals."""
+    fields = _decode(record)
+    if key.startswith(b"pending/"):
+        return key[12:32], fields[3]
+    payment = _decode(fields[4])
+    return payment[3], [(payment[8], fields[3])] if fields[0] > 1 else []
+
+
+def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> None:
+    """Check that all legs of each instruction settled or none, and both sides of each deal.
+
+    The balance of every party to an instruction must have changed by exactly what the block's
+    outcomes say, and must not be negative after any of them. Payments that are offset against each
+    other (cause FUNDED) count as one step.
+    """
+    sent = [each.transaction for each in block.transactions]
+    everything = [*sent, *(each.transaction for each in result.ended)]
+    legs = [leg for each in everything if type(each) is Instruction for leg in each.legs]
+    parties = {name for leg in legs for name in (leg.debtor, leg.creditor)}
+    if not parties:
+        return
+    before = {name: state.account(name) for name in parties}
+    balances = {name: Counter(dict(each.balances if each else ())) for name, each in before.items()}
+    sides: Counter[object] = Counter()
+    for transaction, outcome in _outcomes_of(parties, everything, result.outcomes):
+        for posting in postings_of(transaction, outcome):
+            if posting.account in parties:
+                held = balances[posting.account]
+                held[posting.asset] += posting.in_minor - posting.out_minor
+                if held[posting.asset] < 0 and outcome.cause != Cause.FUNDED:
+                    broken("an outcome overdraws an account", index=outcome.index)
+        settled = outcome.status == Status.SETTLED
+        if settled and isinstance(transaction, Instruction) and transaction.counterparty:
+            terms = transaction.request, transaction.legs
+            sides[terms] += 1 if outcome.cause == Cause.TRANSACTION else -1
+    invariant(not any(sides.values()), "one side of a deal settled without the other")
+    for name, held in balances.items():
+        after = result.accounts.get(name) or before[name]
+        if after is not None and Counter(dict(after.balances)) != held:
+            broken("a balance does not follow from the legs that settled", **_name(after))
+
+
+def _outcomes_of(
+    parties: AbstractSet[AccountId], transactions: Sequence[Transaction], leaves: Sequence[bytes]
+) -> Iterator[tuple[Transaction, Outcome]]:
+    """Yield each outcome that may involve one of `parties`, with its transaction."""
+    for each, leaf in zip(transactions, leaves, strict=True):
+        if type(each) is Transfer or type(each) is Payment:
+            if each.account not in parties and each.creditor not in parties:
+                continue
+        elif type(each) is Attest:
+            continue
+        yield each, OUTCOME.decode_own(leaf)
 
 
 def check_records(records: Iterable[bytes], level: Level) -> None:

@@ -108,11 +108,11 @@ def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> b
     """Return whether a restriction on the payer stops the reserved legs from moving `moved`."""
     name, legs = pending.instruction.account, pending.instruction.legs
     payer = present(working.accounts[name], "the payer of a pending instruction does not exist")
+    reviewed = pending.record.state == PendingState.REVIEW
     for asset, reserved_minor in pending.record.reserved:
         paid_minor = sum(each for leg, each in zip(legs, moved, strict=True) if leg.asset == asset)
-        if is_debit_stopped(
-            working, name, asset, payer.balance(asset) + reserved_minor - paid_minor
-        ):
+        spare_minor = payer.balance(asset) + reserved_minor - paid_minor
+        if is_debit_stopped(working, name, asset, spare_minor, reviewed):
             return True
     return False
 

@@ -154,10 +154,10 @@ _LEVEL_4: Final = replace(
         ("limits", 1),
         ("waiting", 2),
     ),
-    golden="",
+    golden="4f8fd0257d7f16db1ff66b6faf58045c39da871e329eeb962bb33051a0c058e6",
     roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
     measures=(1, 2, 3, 4, 5, 6, 7, 8),
-    bank_roles=("attester", "limit-author"),
+    bank_roles=("attester", "limit-author", "settlement-account"),
     controls=True,
 )
 
@@ -166,7 +166,7 @@ _LEVEL_5: Final = replace(
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
     records=(*_LEVEL_4.records, ("deal", 1), ("pending", 1)),
-    golden="",
+    golden="d0e9dbacbb22c8940986a70965e21973a8f5d2ec74da2e49341882cf6096a635",
     instructions=True,
 )
 

@@ -14,7 +14,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pending import Pending
-from tallystick.contracts.reviewers import approve_release, may_decide
+from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.hold_records import FirstApproval
 from tallystick.network.proofs.pending_records import (
@@ -76,10 +76,11 @@ def _is_entitled(
         return wish.account == record.capturer
     if wish.action == ResolveAction.CANCEL:
         return wish.account == wish.payer
-    if wish.action == ResolveAction.DENY and wish.account == wish.payer:
-        # A reviewer or root account must not take back its own authorization.
-        return record.state != PendingState.CAPTURE and may_decide(working, wish.account, sender)
-    return sender.participant == payer.participant and may_decide(working, wish.account, sender)
+    if sender.participant != payer.participant or not may_decide(working, wish.account, sender):
+        return False
+    # A reviewer or root account must not take back its own authorization.
+    is_authorization = record.state == PendingState.CAPTURE
+    return not (is_authorization and is_same_customer(working, wish.account, wish.payer))
 
 
 def _already_ended(wish: Resolve, marker: PendingRecord) -> Decision:

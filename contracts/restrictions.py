@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import STOPS_DEBITS, Profile
+from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import may_decide, may_manage
-from tallystick.contracts.roles import holder_of
+from tallystick.contracts.roles import holder_of, is_banks_own
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
@@ -85,9 +85,14 @@ def block_screening_hit(
 
     Attempts to pay one payee share one restriction, which blocks the largest of their amounts. If
     the account has no room for another restriction, all of its debits are stopped.
+
+    A bank's own account pays for many customers. Each hit on it gets a restriction of its own, and
+    a hit for which there is no room blocks nothing.
     """
     state, place = profile.own, (attempt.counterparty, profile.asset)
-    earlier = next((r for r in state.restrictions if (r.creditor, r.asset) == place), None)
+    is_pooled = is_banks_own(working, profile.name)
+    shared = () if is_pooled else state.restrictions
+    earlier = next((each for each in shared if (each.creditor, each.asset) == place), None)
     blocked_minor = 0 if earlier is None else earlier.amount_minor
     amount_minor = min(attempt.amount_minor, blocked_minor + free_minor)
     if amount_minor <= blocked_minor:
@@ -98,6 +103,8 @@ def block_screening_hit(
         hit = Restriction(
             False, attempt.digest, _BLOCK, profile.asset, amount_minor, 0, b"", attempt.counterparty
         )
+    elif is_pooled:
+        return
     else:
         plain = state.restriction(False, ZERO) or _UNRESTRICTED
         hit = replace(plain, flags=plain.flags | int(RestrictionFlag.NO_DEBITS))
@@ -168,12 +175,18 @@ def _bank_fault(
     target = working.controls.profiles[wish.creditor, wish.asset]
     if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
-    states = filter(None, (profile.own, profile.customer))
-    orders = [each for state in states for each in state.restrictions if each.by_authority]
+    orders = _orders(profile)
     ordered_minor = sum(each.amount_minor for each in orders if each.asset == wish.asset)
     if spare_minor < ordered_minor or any(each.flags & STOPS_DEBITS for each in orders):
         return RejectReason.UNDER_ORDER
-    return None
+    refuses = any(each.flags & STOPS_CREDITS for each in _orders(target))
+    return RejectReason.UNDER_ORDER if refuses else None
+
+
+def _orders(profile: Profile) -> list[Restriction]:
+    """Return the freeze authority's restrictions on an account and its customer."""
+    states = filter(None, (profile.own, profile.customer))
+    return [each for state in states for each in state.restrictions if each.by_authority]
 
 
 def _reduce_block(

@@ -44,10 +44,17 @@ def may_manage(working: WorkingSet, name: bytes, account: Account, holder: bytes
         return False
     if account.serial == ROOT_SERIAL:
         return True
-    if holder == name or target.serial == ROOT_SERIAL or not may_decide(working, name, account):
+    if target.serial == ROOT_SERIAL or not may_decide(working, name, account):
         return False
-    own = working.controls.of_account(name).customer
-    return not own or own != working.controls.of_account(holder).customer
+    return not is_same_customer(working, name, holder)
+
+
+def is_same_customer(working: WorkingSet, first: bytes, second: bytes) -> bool:
+    """Return whether two accounts of one bank are the same, or are linked to the same customer."""
+    if first == second or not working.level.controls:
+        return first == second
+    customer = working.controls.of_account(first).customer
+    return bool(customer) and customer == working.controls.of_account(second).customer
 
 
 def approve_release(
@@ -61,11 +68,12 @@ def approve_release(
     """Check a reviewer's release of a held payment that reserves `amounts`, by asset code.
 
     Returns None if the payment is released, the approval to store if a second one is needed, or a
-    rejection. A reviewer cannot approve twice, or approve a payment that they signed.
+    rejection. A reviewer cannot approve twice, or approve a payment that they signed or that comes
+    from an account of their own customer.
     """
     keys = tuple(witness.key for witness in wish.witnesses)
     signed = {witness.key for witness in payment.witnesses}
-    if wish.account == payment.account or not signed.isdisjoint(keys):
+    if is_same_customer(working, wish.account, payment.account) or not signed.isdisjoint(keys):
         return outcomes.OWN_PAYMENT
     appointment = appointment_of(working, sender.participant)
     if appointment is None or not any(appointment.needs_two(*each) for each in amounts):
@@ -73,7 +81,7 @@ def approve_release(
     first = next((each for each in earlier if _is_approval_valid(working, each)), None)
     if first is None:
         return FirstApproval(wish.account, keys)
-    if first.account == wish.account or not set(first.keys).isdisjoint(keys):
+    if is_same_customer(working, first.account, wish.account) or set(first.keys) & set(keys):
         return outcomes.SECOND_PERSON
     return None
 

@@ -9,6 +9,7 @@ The roles' permissions are enforced in `tallystick.contracts.governance`,
 `tallystick.contracts.membership` and `tallystick.contracts.upgrade`.
 """
 
+from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import (
@@ -17,6 +18,7 @@ from tallystick.network.proofs.governance_records import (
     LIFE,
     LIFE_KEY,
     ROLE,
+    SETTLEMENT_ACCOUNT,
     GovernorActivityRecord,
     role_key,
 )
@@ -42,6 +44,14 @@ def bank_holder_of(working: WorkingSet, bank: int, role: str) -> bytes | None:
     """Return the id of the account that holds one of a bank's roles, or None if there is none."""
     record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
+
+
+def is_banks_own(working: WorkingSet, name: bytes) -> bool:
+    """Return whether an existing account is its bank's root account or settlement account."""
+    account = present(working.accounts[name], "the role of a missing account was looked up")
+    if account.serial == ROOT_SERIAL:
+        return True
+    return name == bank_holder_of(working, account.participant, SETTLEMENT_ACCOUNT)
 
 
 def is_governor(working: WorkingSet, account: bytes) -> bool:

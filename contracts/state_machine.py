@@ -26,7 +26,9 @@ from tallystick.contracts.holds import decide, expire_entries, is_still_held
 from tallystick.contracts.instructions import instruct
 from tallystick.contracts.invariants import (
     check_consumed_once,
+    check_legs,
     check_records,
+    check_reserved,
     check_supply,
     check_waiting,
 )
@@ -304,6 +306,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         expire_overdue(working, entries_max)
     ended = settle_resolved(working)
     records = working.records()
+    working.controls.close()
     records.update(windows)
     leaves = LEAVES[level.leaf](block, made, working.accounts)
     leaves.outcomes.extend(leaves_of_ended(block, ended))
@@ -326,6 +329,10 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     ]
     check_supply(working.versions(), working.issued, check_waiting(state, result, interim))
     check_consumed_once(result, len(block.transactions))
+    if level.controls:
+        check_reserved(state, result)
+    if level.instructions:
+        check_legs(state, block, result)
     return result
 
 

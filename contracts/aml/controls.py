@@ -180,6 +180,10 @@ class Controls:
         after = {key: state.encoded(self.time_ms) for key, state in self._states.items()}
         return {key: value for key, value in after.items() if value != self._states[key].stored}
 
+    def close(self) -> None:
+        """End the view's use, so that the block's state is freed without a garbage collection."""
+        vars(self).clear()
+
     def _accepts(
         self,
         profile: Profile,

@@ -158,7 +158,10 @@ class Profile:
         tally = self.own.tallies.get((self.asset, _DEFERRED))
         if tally is None:
             return 0
-        return tally.stored(_DAY, self._around.time_ms)[0] + tally.amount_minor
+        total_minor = tally.stored(_DAY, self._around.time_ms)[0] + tally.amount_minor
+        # Drop an expired ring, or one authorization would leave a record for ever.
+        self.own.dirty |= not total_minor
+        return total_minor
 
     def count_sent(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""

@@ -67,6 +67,10 @@ their changes to limits.
 """
 ATTESTER: Final = "attester"
 """From level 4: the bank role that attests to scores, screening and monitoring results."""
+SETTLEMENT_ACCOUNT: Final = "settlement-account"
+"""From level 4: the bank role of an account that, like the root account, is the bank's own and may
+pay on behalf of many customers.
+"""
 
 ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR, *SERVICES.values())
 

@@ -26,7 +26,7 @@ from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
-from tests.vectors.levels.playing import ALDER, BIRCH, GOVERNOR, Play
+from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, Play
 
 FILE = """\
 # More for customers that we know well

@@ -2,23 +2,33 @@
 bytes.
 """
 
+from typing import Any
+
 import pytest
 from msgspec.structs import replace
 
+from tallystick.contracts import expiry_index
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.receipt_leaves import LEAVES
 from tallystick.contracts.state_machine import work_of
+from tallystick.network.proofs import aml_findings
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import GENESIS
+from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions.codec import decode, encode, kind_of
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tests.ledger_actions import row
 from tests.vectors.levels.playing import played
-from tests.vectors.levels.replaying import history_of, replayed
+from tests.vectors.levels.replaying import Replay, history_of, replayed
 
 MEANINGS = {
     1: "5ddab92e84dc9e890e07f9b15f2546fe8815e79d200f54a27611e1efd6ed8533",
     2: "8f538c4eec365c76bb20caca9e9801940c5b9c4a40cea57fe30954f8d06cfc53",
     3: "e716763e6313b6fb225975e89b712e84755b791c5f7f723ab56dead6fe844511",
+    4: "86cbbbb900ec78c3eea02e329d9c9caf13da23e6292512ea9332e4b0385527b8",
+    5: "f5871756b93c79fef84eae00221696aa7ba9044a8493b7dfa4785898e4103929",
 }
 """Digests of the released protocol levels. These must never change."""
 
@@ -80,6 +90,60 @@ def test_level_3_keeps_what_its_history_cannot_show() -> None:
         decode(encode(replace(transaction, **{field: most})))
         with pytest.raises(Refused):
             decode(encode(replace(transaction, **{field: too_much})))
+
+
+def last_of_each_kind(level: int) -> dict[int, Any]:
+    sent = [decode(bytes.fromhex(raw)) for _, raws, _ in history_of(level).blocks for raw in raws]
+    return {kind_of(each): replace(each, witnesses=each.witnesses[:1]) for each in sent}
+
+
+def assert_largest(transaction: Any, field: str, largest: object, too_large: object) -> None:
+    decode(encode(replace(transaction, **{field: largest})))
+    with pytest.raises(Refused):
+        decode(encode(replace(transaction, **{field: too_large})))
+
+
+def test_level_4_keeps_its_costs_and_field_limits() -> None:
+    policy, link, restriction, seizure = (last_of_each_kind(4)[kind] for kind in range(14, 18))
+    (limits,), account = policy.limit_sets, link.holders[0]
+    link, rule = replace(link, holders=(account,) * 3), row("balance", 1)
+    assert [work_of(each) for each in (policy, link, restriction, seizure)] == [22, 38, 30, 30]
+    assert (bounds.RESTRICTIONS_MAX, bounds.INCOMING_FINDINGS_MAX) == (16, 16)
+    assert (expiry_index.PROBES_MAX, aml_findings.FINDINGS_MAX) == (1_024, 64)
+
+    def with_rows(*rows: LimitRow) -> tuple[LimitSet]:
+        return (replace(limits, rows=rows),)
+
+    assert_largest(policy, "limit_sets", (limits,) * 32, (limits,) * 33)
+    assert_largest(policy, "limit_sets", with_rows(*[rule] * 8), with_rows(*[rule] * 9))
+    for field, largest in {"measure": 49, "period": 4, "action": 3, "if_missing": 3, "wait_ms": 2_000}.items():  # fmt: skip
+        fits, exceeds = (with_rows(replace(rule, **{field: largest + more})) for more in (0, 1))
+        assert_largest(policy, "limit_sets", fits, exceeds)
+    assert_largest(link, "holders", (account,) * 32, (account,) * 33)
+    assert_largest(restriction, "add", 31, 32)
+
+
+def test_level_5_keeps_its_costs_and_field_limits() -> None:
+    instruction, resolution, redemption = (last_of_each_kind(5)[kind] for kind in (18, 19, 20))
+    (leg,) = instruction.legs
+    widest = replace(instruction, legs=(leg,) * 16)
+    costs = [work_of(each) for each in (instruction, widest, resolution, redemption)]
+    assert costs == [54, 174, 46, 14]
+    assert bounds.PENDING_MS_MAX == 30 * 86_400_000
+    assert_largest(instruction, "legs", (leg,) * 16, (leg,) * 17)
+    assert_largest(instruction, "options", 7, 8)
+    assert_largest(instruction, "priority", 2, 3)
+    assert_largest(resolution, "action", 5, 6)
+
+
+@pytest.mark.parametrize(("level", "numbers"), [(4, range(201, 220)), (5, range(220, 240))])
+def test_the_history_shows_every_reason_that_its_level_adds(level: int, numbers: range) -> None:
+    history = history_of(level)
+    ledger, shown = Replay(GENESIS.decode(bytes.fromhex(history.genesis)), level), set()
+    for time_ms, raws, _ in history.blocks:
+        result = ledger.play(time_ms, [bytes.fromhex(raw) for raw in raws])
+        shown |= {*result.reasons, *(each.reason for each in result.ended)}
+    assert shown >= BY_NUMBER.keys() & numbers
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -1,0 +1,226 @@
+"""Builds the transactions of protocol levels 4 and 5 for the ledger's tests and the simulator."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import Any, TypeVar
+
+from tallystick.contracts import Account
+from tallystick.contracts.aml.measures import MEASURES
+from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.network.proofs.control_records import (
+    CONTROLS_RECORD,
+    POLICY_RECORD,
+    ControlsRecord,
+    bank_role_key,
+    controls_key,
+    policy_key,
+    set_digest,
+)
+from tallystick.network.proofs.governance_records import ROLE, replaced, role_key
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    Change,
+    ChangePolicy,
+    Decide,
+    Instruction,
+    Leg,
+    LinkCustomer,
+    NewRole,
+    Payment,
+    Resolve,
+    Restrict,
+    Seize,
+    Subject,
+    Transaction,
+    Transfer,
+)
+from tallystick.network.wire.transactions.controls import (
+    Assessment,
+    LimitRow,
+    LimitSet,
+    Period,
+    RestrictionFlag,
+)
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tests.deciding import money_of
+
+T = TypeVar("T", bound=Transaction)
+R = TypeVar("R")
+
+NO_CHANGE: dict[str, Any] = {"limits": (), "tiers": (), "assets": (), "roles": ()}
+_NUMBERS = {each.name: number for number, each in MEASURES.items()}
+
+
+def row(
+    measure: str, threshold: int, period: int = Period.PAYMENT, action: int = REJECT, **more: Any
+) -> LimitRow:
+    """Return a limit row for the measure with this name."""
+    per_customer = more.pop("per_customer", False)
+    return LimitRow(_NUMBERS[measure], int(period), per_customer, threshold, action, **more)
+
+
+class Actions(ABC):
+    """Transaction builders. Keyword arguments override the fields of the transaction."""
+
+    asset: str
+    """The default asset."""
+    pending_ms: int
+    """The default lifetime of an authorization or a deal."""
+
+    @abstractmethod
+    def sign(self, kind: type[T], account: bytes, /, **fields: Any) -> T:
+        """Return a transaction with a new id, signed with the account's current keys."""
+
+    @abstractmethod
+    def digest(self, transaction: Transaction) -> bytes: ...
+
+    @abstractmethod
+    def record(self, key: bytes) -> bytes | None: ...
+
+    @abstractmethod
+    def account(self, name: bytes) -> Account | None: ...
+
+    @property
+    @abstractmethod
+    def now_ms(self) -> int: ...
+
+    def read(self, codec: Codec[R], key: bytes) -> R | None:
+        value = self.record(key)
+        return None if value is None else codec.decode(value)
+
+    def controls(self, name: bytes) -> ControlsRecord:
+        account = self.account(name)
+        key = controls_key(name, b"" if account is None else account.seed)
+        return self.read(CONTROLS_RECORD, key) or ControlsRecord()
+
+    def _bank_of(self, name: bytes) -> int:
+        account = self.account(name)
+        return 0 if account is None else account.participant
+
+    # -- payments --
+
+    def transfer(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Transfer:
+        fields = {"creditor": payee, "asset": self.asset, "amount_minor": amount}
+        return self.sign(Transfer, payer, **(fields | own))
+
+    def payment(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Payment:
+        fields = {"creditor": payee, "asset": self.asset, "amount_minor": amount}
+        return self.sign(Payment, payer, **(fields | {"priority": 0, "request": ZERO} | own))
+
+    def decide(self, sender: bytes, payment: Payment, verdict: int) -> Decide:
+        digest = self.digest(payment)
+        return self.sign(Decide, sender, payment=digest, verdict=verdict, **money_of(payment))
+
+    def leg(self, payer: Any, payee: Any, amount: int, asset: str = "") -> Leg:
+        return Leg(payer, payee, asset or self.asset, amount)
+
+    def split(self, payer: bytes, *shares: tuple[Any, ...], **own: Any) -> Instruction:
+        """Return a split. Each share is (payee, amount) or (payee, amount, asset)."""
+        if own.get("options"):
+            own.setdefault("settle_by_ms", self.now_ms + self.pending_ms)
+        legs = tuple(self.leg(payer, *each) for each in shares)
+        return self.sign(Instruction, payer, legs=legs, **own)
+
+    def authorize(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Instruction:
+        fields = {"capturer": payee, "settle_by_ms": self.now_ms + self.pending_ms}
+        return self.split(payer, (payee, amount), **(fields | own))
+
+    def commit(
+        self, sender: bytes, name: int, legs: Sequence[Leg], settle_by_ms: int, **own: Any
+    ) -> Instruction:
+        """Return the sender's side of the deal with the positive number `name`."""
+        terms = {"legs": tuple(legs), "request": name.to_bytes(32, "big")}
+        return self.sign(Instruction, sender, settle_by_ms=settle_by_ms, **terms, **own)
+
+    def resolve(
+        self,
+        sender: bytes,
+        pending: Instruction,
+        action: ResolveAction,
+        amount: int = 0,
+        **own: Any,
+    ) -> Resolve:
+        asset = pending.own_legs[0].asset
+        fields = {
+            "payer": pending.account,
+            "payment_id": pending.id,
+            "payment": self.digest(pending),
+            "action": int(action),
+            "asset": asset,
+            "amount_minor": amount or pending.totals()[asset],
+        }
+        return self.sign(Resolve, sender, **(fields | own))
+
+    # -- controls --
+
+    def limits(
+        self,
+        sender: bytes,
+        *rows: LimitRow,
+        tier: int = 2,
+        holder: Any = NO_ACCOUNT,
+        for_bank: bool = False,
+        **own: Any,
+    ) -> ChangePolicy:
+        """Return a change that replaces the network's, a bank's or an account's rows."""
+        asset, for_bank = own.pop("asset", self.asset), for_bank or holder != NO_ACCOUNT
+        if holder == NO_ACCOUNT:
+            key = policy_key(self._bank_of(sender) if for_bank else None, asset)
+            policy = self.read(POLICY_RECORD, key)
+            current = None if policy is None else policy.tiers[tier]
+        else:
+            tier, current = 0, dict(self.controls(holder).limits).get(asset)
+        new = LimitSet(asset, tier, holder, rows, set_digest(current))
+        fields = NO_CHANGE | {"for_bank": for_bank, "limit_sets": (new,)}
+        return self.sign(ChangePolicy, sender, **(fields | own))
+
+    def assign(self, governor: bytes, role: str, holder: Any) -> Change:
+        new = NewRole(role, holder, 0, replaced(self.read(ROLE, role_key(role))))
+        return self.sign(Change, governor, **(NO_CHANGE | {"roles": (new,)}))
+
+    def assign_in_bank(self, root: bytes, role: str, holder: Any) -> ChangePolicy:
+        current = self.read(ROLE, bank_role_key(self._bank_of(root), role))
+        fields = NO_CHANGE | {"roles": (NewRole(role, holder, 0, replaced(current)),)}
+        return self.sign(ChangePolicy, root, for_bank=True, limit_sets=(), **fields)
+
+    def link(self, sender: bytes, customer: int, *holders: bytes) -> LinkCustomer:
+        pseudonym = bytes([customer]) * 32
+        return self.sign(LinkCustomer, sender, customer=pseudonym, holders=tuple(sorted(holders)))
+
+    def restrict(
+        self, sender: bytes, holder: bytes, add: int = 0, *, order: int = 0, **own: Any
+    ) -> Restrict:
+        """Return a bank's restriction, or the freeze authority's if `order` is not 0."""
+        blocks = add & RestrictionFlag.BLOCK_AMOUNT
+        fields = {
+            "holder": holder,
+            "whole_customer": False,
+            "by_authority": bool(order),
+            "reference": bytes([order]) * 32,
+            "add": int(add),
+            "lift": int(own.pop("lift", 0)),
+            "asset": self.asset if blocks else "",
+        }
+        return self.sign(Restrict, sender, **(fields | own))
+
+    def seize(
+        self, sender: bytes, holder: bytes, into: bytes, amount: int, *, order: int = 0, **own: Any
+    ) -> Seize:
+        fields = {"holder": holder, "creditor": into, "asset": self.asset, "amount_minor": amount}
+        grounds = {"by_authority": bool(order), "reference": bytes([order]) * 32}
+        return self.sign(Seize, sender, **(fields | grounds | own))
+
+    def attest(
+        self, service: bytes, about: Transaction, subject: int, value: int = 0, **own: Any
+    ) -> Attest:
+        said = {"id": self.digest(about), "subject": int(subject), "value": value, "basis": ZERO}
+        return self.sign(Attest, service, **said, **own)
+
+    def assess(self, service: bytes, payment: Transaction, **results: Any) -> Attest:
+        return self.attest(service, payment, Subject.ASSESSMENT, Assessment(**results).value)
+
+    def endorse(self, endorser: bytes, transaction: Transaction) -> Attest:
+        return self.attest(endorser, transaction, Subject.ENDORSEMENT)

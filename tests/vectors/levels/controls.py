@@ -1,0 +1,313 @@
+"""The scenes that protocol level 4 adds to the golden history. Each states the outcomes it expects.
+
+These scenes are frozen with their level. Put new tests in `tests/unit/contracts`.
+"""
+
+from tallystick.contracts.aml.rule_outcome import HOLD, REJECT, REPORT
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling, Subject
+from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
+from tests.ledger_actions import row
+from tests.vectors.levels.play import HOUR_MS, Play
+from tests.vectors.levels.scenario import DAY_MS, Scenario
+
+REVIEW, NO_DEBITS, NO_CREDITS, CLOSED, BLOCK = RestrictionFlag
+HELD = "A_PERSON_DECIDES"
+NOBODY = AccountId(b"\xee" * 20)
+
+
+def policy_changes(play: Play) -> None:
+    """Cover who may set rows and roles, invalid and stale sets, and endorsements."""
+    s = Scenario(play)
+    cap = row("sent_amount", 100)
+    s.expect(
+        (s.limits(s.alice, cap), "NOT_PERMITTED"),
+        (s.limits(s.alice, cap, for_bank=True), "NOT_PERMITTED"),
+        (s.limits(s.reviewer, cap, holder=s.bob), "NOT_PERMITTED"),
+        (s.limits(s.reviewer, cap, holder=s.reviewer), "NOT_PERMITTED"),
+        (s.limits(s.reviewer, cap, holder=s.alder), "NOT_PERMITTED"),
+        (s.limits(s.compliance, cap, asset="USD"), "UNKNOWN_ASSET"),
+        (s.limits(s.compliance, row("sent_count", 1)), "UNKNOWN_RULE"),
+        (s.limits(s.compliance, row("balance", 1, action=HOLD)), "UNKNOWN_RULE"),
+        (s.limits(s.compliance, row("screening", 1)), "UNKNOWN_RULE"),
+        (s.limits(s.compliance, row("fraud_score", 1, visible=True)), "UNKNOWN_RULE"),
+        (s.limits(s.compliance, row("balance", 1, if_missing=REJECT)), "UNKNOWN_RULE"),
+        (s.limits(s.compliance, row("balance", 1, action=REPORT, visible=True)), "UNKNOWN_RULE"),
+        s.limits(s.reviewer, cap, holder=s.alice),
+        (s.limits(s.deputy, holder=s.alice), "STALE"),
+        (s.transfer(s.alice, s.bob, 101), "DECLINED"),
+        (s.assign_in_bank(s.reviewer, "limit-author", s.deputy), "NOT_PERMITTED"),
+        (s.assign_in_bank(s.alder, "governor", s.deputy), "UNKNOWN_ROLE"),
+        (s.assign_in_bank(s.alder, "limit-author", s.bob), "UNKNOWN_HOLDER"),
+        s.assign_in_bank(s.alder, "limit-author", s.deputy),
+        (s.assign_in_bank(s.alder, "limit-author", s.reviewer), "STALE"),
+        (s.assign(s.governor, "compliance", NO_ACCOUNT), "UNKNOWN_HOLDER"),
+        s.assign(s.governor, "limit-author", s.carol),
+    )
+    own, by_bank, by_network = s.limits(s.deputy, holder=s.alice), s.limits(s.reviewer, holder=s.alice), s.limits(s.compliance)  # fmt: skip
+    s.expect(
+        (s.limits(s.reviewer, holder=s.alice), "ENDORSEMENT_MISSING"),
+        s.endorse(s.deputy, own),
+        (own, "ENDORSEMENT_MISSING"),
+        (s.endorse(s.alice, by_bank), "NOT_APPROVED"),
+        s.endorse(s.deputy, by_bank),
+        by_bank,
+        (s.limits(s.compliance, cap), "ENDORSEMENT_MISSING"),
+        (s.rules({(1, "EUR"): 5}), "ENDORSEMENT_MISSING"),
+        (s.set_tier(s.alice, 3), "ENDORSEMENT_MISSING"),
+        s.endorse(s.carol, by_network),
+        by_network,
+        s.transfer(s.alice, s.bob, 101),
+        s.assign_in_bank(s.alder, "limit-author", NO_ACCOUNT),
+        s.assign(s.governor, "limit-author", NO_ACCOUNT),
+    )
+
+
+def totals(play: Play) -> None:
+    """Cover every period and action of the payer's rows, per account and per customer."""
+    s = Scenario(play)
+    s.skip_to((s.now_ms // DAY_MS + 1) * DAY_MS)
+    start_ms = s.now_ms
+    s.expect(
+        s.limits(
+            s.compliance,
+            row("sent_amount", 50, action=REPORT),
+            row("sent_amount", 300, Period.HOUR, HOLD),
+            row("sent_amount", 900, Period.DAY, per_customer=True, visible=True),
+        ),
+        s.limits(s.reviewer, row("sent_count", 8, Period.WEEK), for_bank=True),
+        s.limits(s.reviewer, row("sent_amount", 1_800, Period.MONTH, per_customer=True), holder=s.alice),
+        s.transfer(s.alice, s.bob, 200),
+        s.transfer(s.savings, s.bob, 300),
+        (s.link(s.reviewer, 1, s.alice, s.bob), "NOT_PERMITTED"),
+        (s.link(s.alder, 1, s.alder), "NOT_PERMITTED"),
+        s.link(s.reviewer, 1, s.alice, s.savings),
+        (s.link(s.reviewer, 2, s.savings), "ALREADY_LINKED"),
+        s.link(s.reviewer, 1, s.savings),
+        (s.transfer(s.alice, s.bob, 101), "DECLINED"),
+        (held := s.payment(s.alice, s.bob, 300), HELD),
+        s.payment(s.alice, s.bob, 100),
+        (s.payment(s.savings, s.bob, 1), "LIMIT_EXCEEDED"),
+    )  # fmt: skip
+    s.expect(s.decide(s.reviewer, held, Ruling.LET_GO))
+    for after_ms, amount, code in (
+        (25 * HOUR_MS - 1, 1, "LIMIT_EXCEEDED"),
+        (25 * HOUR_MS, 300, "SETTLED"),
+        (26 * HOUR_MS + 299_999, 1, "DECLINED"),
+        (26 * HOUR_MS + 300_000, 300, "SETTLED"),
+        (8 * DAY_MS, 300, "SETTLED"),
+        (32 * DAY_MS - 1, 1, "DECLINED"),
+        (32 * DAY_MS, 1, "SETTLED"),
+    ):
+        s.skip_to(start_ms + after_ms)
+        s.expect((s.transfer(s.alice, s.bob, amount), code))
+    s.expect(
+        *(s.transfer(s.alice, s.bob, 1) for _ in range(7)),
+        (s.transfer(s.alice, s.bob, 1), "DECLINED"),
+        s.limits(s.compliance),
+        s.limits(s.reviewer, for_bank=True),
+    )
+    many = s.open(*[s.alder] * 31)
+    s.expect((s.link(s.alder, 1, *many), "TOO_MANY_ACCOUNTS"), s.link(s.alder, 1, *many[1:]))
+
+
+def incoming(play: Play) -> None:
+    """Cover the payee's rows for payments, issuance and releases, with reserved funds."""
+    s = Scenario(play)
+    s.expect(
+        s.link(s.birch, 2, s.bob, s.carol),
+        s.limits(s.birch, row("received_amount", 40, action=REPORT), row("received_amount", 300, Period.DAY), row("received_count", 4, Period.HOUR, per_customer=True), holder=s.carol),
+        s.limits(s.birch, row("balance", 10_400, per_customer=True), for_bank=True),
+        s.transfer(s.alice, s.carol, 200),
+        (s.transfer(s.alice, s.carol, 10_000), "INSUFFICIENT_FUNDS"),
+        (s.transfer(s.alice, s.carol, 101), "DECLINED"),
+        (s.issue(s.carol, 101), "DECLINED"),
+        s.issue(s.bob, 150),
+        s.restrict(s.birch, s.bob, REVIEW),
+        (away := s.payment(s.bob, s.alice, 5_000), HELD),
+        (s.transfer(s.alice, s.bob, 51), "DECLINED"),
+        s.transfer(s.alice, s.bob, 50),
+        s.transfer(s.carol, s.bob, 200),
+        (s.transfer(s.alice, s.carol, 1), "DECLINED"),
+        s.restrict(s.alder, s.alice, REVIEW),
+        (late := s.payment(s.alice, s.bob, 1), HELD),
+    )  # fmt: skip
+    s.expect(
+        s.decide(s.bob, away, Ruling.CANCEL),
+        s.decide(s.reviewer, late, Ruling.LET_GO),
+        s.limits(s.birch, row("balance", 5, per_customer=True), for_bank=True),
+    )
+    assert (s.end_of(away), s.end_of(late)) == ("CANCELLED", "DECLINED")
+    s.expect(s.limits(s.birch, for_bank=True))
+
+
+def assessments(play: Play) -> None:
+    """Cover scores, screening and monitoring from both kinds of service, and screening hits."""
+    s = Scenario(play)
+
+    def pays(amount: int, code: str, *by: tuple[bytes, dict[str, int]], payee: bytes = s.bob) -> None:  # fmt: skip
+        payment = s.payment(s.alice, payee, amount)
+        s.expect(*(s.assess(who, payment, **said) for who, said in by), (payment, code))
+
+    clean = {"score": 0, "screening_hit": False, "monitoring_hold": False}
+    s.expect(
+        s.assign(s.governor, "score", s.carol),
+        s.assign(s.governor, "screening", s.authority),
+        s.limits(s.compliance, row("fraud_score", 7_000, action=HOLD, if_missing=REPORT, wait_ms=50), row("screening", 0, if_missing=REJECT)),
+        s.limits(s.alder, row("monitoring", 0, action=HOLD, if_missing=HOLD), row("fraud_score", 9_000), for_bank=True),
+    )  # fmt: skip
+    pays(1, "DECLINED")
+    pays(2, HELD, (s.authority, {"screening_hit": False}))
+    pays(3, "SETTLED", (s.attester, clean | {"score": 8_999}))
+    pays(4, "DECLINED", (s.attester, clean | {"score": 9_000}))
+    pays(5, HELD, (s.attester, clean), (s.carol, {"score": 7_000}))
+    pays(6, HELD, (s.attester, clean | {"monitoring_hold": True}))
+    older = s.transfer(s.alice, s.bob, 7)
+    s.expect(
+        (s.assess(s.bob, older), "NOT_APPROVED"),
+        s.assess(s.attester, older, monitoring_hold=False),
+        s.attest(s.carol, older, Subject.SCORE, 6_999),
+        s.attest(s.authority, older, Subject.SCREENING),
+        older,
+        s.assign(s.governor, "score", NO_ACCOUNT),
+    )
+    pays(8, HELD, (s.attester, clean | {"score": 7_000}))
+    pays(600, "DECLINED", (s.attester, clean), (s.authority, {"screening_hit": True}))
+    pays(9_000, "DECLINED", (s.attester, clean | {"screening_hit": True}))
+    pays(20_000, "INSUFFICIENT_FUNDS", (s.attester, {"screening_hit": True}), payee=s.carol)
+    pays(1, "DECLINED", (s.attester, clean))
+    first, second = (each.reference for each in s.controls(s.alice).restrictions)
+    s.expect(
+        s.restrict(s.reviewer, s.alice, lift=BLOCK, reference=second),
+        s.restrict(s.reviewer, s.blocked, NO_DEBITS),
+        (s.seize(s.alder, s.alice, s.blocked, 9_001, reference=first), "NO_RESTRICTION"),
+        s.seize(s.alder, s.alice, s.blocked, 9_000, reference=first),
+    )
+    pays(1, "SETTLED", (s.attester, clean))
+    s.expect(*(s.restrict(s.alder, s.alice, NO_CREDITS, reference=bytes([at]) * 32) for at in range(1, 17)))  # fmt: skip
+    pays(1, "DECLINED", (s.attester, clean | {"screening_hit": True}))
+    pays(1, "DECLINED", (s.attester, clean))
+    s.expect(
+        (s.restrict(s.alder, s.alice, REVIEW, reference=b"\x77" * 32), "TOO_MANY_RESTRICTIONS"),
+        s.restrict(s.authority, s.alice, REVIEW, order=1),
+        s.limits(s.compliance),
+        s.limits(s.alder, for_bank=True),
+        s.assign(s.governor, "screening", NO_ACCOUNT),
+    )
+
+
+def pooled_accounts(play: Play) -> None:
+    """Cover screening hits on a bank's root and settlement accounts, which pay for customers."""
+    s = Scenario(play)
+    screened = row("screening", 0)
+    s.expect(
+        s.issue(s.alder, 1_000),
+        s.assign_in_bank(s.alder, "settlement-account", s.savings),
+        s.limits(s.alder, screened, holder=s.savings),
+        s.limits(s.alder, screened, holder=s.alder),
+        s.restrict(s.alder, s.blocked, NO_DEBITS),
+    )
+    for payer, count in ((s.alder, 2), (s.savings, 17)):
+        hits = [s.transfer(payer, s.bob, 10) for _ in range(count)]
+        s.expect(
+            *(s.assess(s.attester, each, screening_hit=True) for each in hits),
+            *((each, "DECLINED") for each in hits),
+            s.transfer(payer, s.bob, 10),
+        )
+        references = [each.reference for each in s.controls(payer).restrictions]
+        assert references == [s.digest(each) for each in hits[:16]]
+        s.expect(
+            s.restrict(s.alder, payer, lift=BLOCK, reference=references[0]),
+            s.seize(s.alder, payer, s.blocked, 10, reference=references[1]),
+        )
+    s.expect(
+        s.assign_in_bank(s.alder, "settlement-account", NO_ACCOUNT),
+        s.limits(s.alder, holder=s.alder),
+    )
+
+
+def restrictions(play: Play) -> None:
+    """Cover each flag, the freeze authority's orders, and restrictions on held payments."""
+    s = Scenario(play)
+    s.expect(
+        (s.restrict(s.alice, s.savings, CLOSED), "NOT_PERMITTED"),
+        (s.restrict(s.birch, s.alice, CLOSED), "NOT_PERMITTED"),
+        (s.restrict(s.alder, s.alder, CLOSED), "NOT_PERMITTED"),
+        (s.restrict(s.alder, s.alder, lift=BLOCK), "NO_RESTRICTION"),
+        (s.restrict(s.alder, s.alice, CLOSED, order=1), "NOT_PERMITTED"),
+        (s.restrict(s.authority, NOBODY, CLOSED, order=1), "UNKNOWN_HOLDER"),
+        (s.restrict(s.alder, s.alice, CLOSED, whole_customer=True), "NO_CUSTOMER"),
+        (s.restrict(s.alder, s.alice, BLOCK, asset="USD", amount_minor=1), "UNKNOWN_ASSET"),
+        s.link(s.alder, 3, s.alice, s.savings, s.deputy),
+        (s.restrict(s.deputy, s.alice, CLOSED), "NOT_PERMITTED"),
+        s.restrict(s.reviewer, s.alice, REVIEW, whole_customer=True),
+        (s.transfer(s.savings, s.bob, 1), "DECLINED"),
+        (stopped := s.payment(s.savings, s.bob, 1), HELD),
+        (passes := s.payment(s.alice, s.bob, 2), HELD),
+        (overdue := s.payment(s.alice, s.bob, 3), HELD),
+        (swept := s.payment(s.alice, s.bob, 4), HELD),
+    )
+    s.expect(
+        s.restrict(s.reviewer, s.savings, NO_DEBITS),
+        s.decide(s.reviewer, stopped, Ruling.LET_GO),
+        (s.decide(s.deputy, passes, Ruling.LET_GO), "OWN_PAYMENT"),
+        s.decide(s.reviewer, passes, Ruling.LET_GO),
+        s.transfer(s.bob, s.savings, 1),
+        s.restrict(s.reviewer, s.savings, NO_CREDITS, lift=NO_DEBITS),
+        (s.transfer(s.bob, s.savings, 1), "DECLINED"),
+        s.restrict(s.reviewer, s.alice, lift=REVIEW, whole_customer=True),
+        s.transfer(s.savings, s.bob, 1),
+        s.restrict(s.authority, s.savings, CLOSED, order=1),
+        (s.restrict(s.alder, s.savings, lift=CLOSED, reference=b"\x01" * 32), "NO_RESTRICTION"),
+        (s.transfer(s.savings, s.bob, 1), "DECLINED"),
+        (s.issue(s.savings, 1), "DECLINED"),
+        s.restrict(s.authority, s.alice, BLOCK, order=2, amount_minor=9_990),
+        (s.transfer(s.alice, s.bob, 2), "DECLINED"),
+        s.transfer(s.alice, s.bob, 1),
+    )
+    s.skip_to(overdue.valid_until_ms + 1)
+    s.expect(
+        (s.decide(s.reviewer, overdue, Ruling.LET_GO), "NOT_WAITING"),
+        s.decide(s.alice, overdue, Ruling.CANCEL),
+    )
+    s.skip_to(s.now_ms + 120_000)
+    s.sweep()
+    ends = [s.end_of(each) for each in (stopped, passes, overdue, swept)]
+    assert ends == ["DECLINED", "SETTLED", "NOBODY_DECIDED", "NOBODY_DECIDED"]
+
+
+def seizures(play: Play) -> None:
+    """Cover seizures by a bank and by the freeze authority, with every rejection reason."""
+    s = Scenario(play)
+    by_two = s.seize(s.reviewer, s.alice, s.blocked, 100, cosigner=s.deputy)
+    ordered = s.seize(s.authority, s.alice, s.carol, 9_000, order=1, cosigner=s.central)
+    s.expect(
+        (s.seize(s.birch, s.alice, s.blocked, 1), "NOT_PERMITTED"),
+        (s.seize(s.authority, NOBODY, s.blocked, 1, order=1), "UNKNOWN_HOLDER"),
+        (s.seize(s.reviewer, s.alice, s.blocked, 1), "ENDORSEMENT_MISSING"),
+        (s.seize(s.reviewer, s.alice, s.blocked, 1, cosigner=s.deputy), "ENDORSEMENT_MISSING"),
+        (s.seize(s.alder, s.alice, s.blocked, 1, asset="USD"), "UNKNOWN_ASSET"),
+        (s.seize(s.alder, s.alice, NOBODY, 1), "UNKNOWN_CREDITOR"),
+        (s.seize(s.alder, s.alice, s.alice, 1), "SAME_ACCOUNT"),
+        (s.seize(s.alder, s.alice, s.blocked, 1), "NO_RESTRICTION"),
+        s.restrict(s.reviewer, s.alice, NO_DEBITS),
+        (s.seize(s.alder, s.alice, s.blocked, 10_001), "INSUFFICIENT_FUNDS"),
+        (s.seize(s.alder, s.alice, s.blocked, 1), "NOT_A_BLOCKED_ACCOUNT"),
+        s.restrict(s.birch, s.carol, NO_DEBITS),
+        (s.seize(s.alder, s.alice, s.carol, 1), "NOT_A_BLOCKED_ACCOUNT"),
+        s.restrict(s.authority, s.savings, CLOSED, order=3),
+        (s.seize(s.alder, s.alice, s.savings, 1), "UNDER_ORDER"),
+        s.restrict(s.reviewer, s.blocked, CLOSED),
+        s.endorse(s.deputy, by_two),
+        by_two,
+        s.restrict(s.authority, s.alice, BLOCK, order=1, amount_minor=9_500),
+        (s.seize(s.alder, s.alice, s.blocked, 401), "UNDER_ORDER"),
+        s.seize(s.alder, s.alice, s.blocked, 400),
+        s.endorse(s.central, ordered),
+        ordered,
+    )
+    assert [each.amount_minor for each in s.controls(s.alice).restrictions] == [0, 500]
+    assert [s.balance(each) for each in (s.alice, s.blocked, s.carol)] == [500, 500, 9_000]
+
+
+SCENES = (policy_changes, totals, incoming, assessments, pooled_accounts, restrictions, seizures)
