@@ -69,6 +69,19 @@ async def test_alerts_are_filed_once_by_bank_and_customer(books, monkeypatch):
     assert len(later.earlier_alerts) == 4
 
 
+async def test_the_accounts_of_one_customer_share_a_case(books, monkeypatch):
+    both = STORY.mule.account, STORY.other.account
+    for module in ("cases.filing", "queries.cases"):
+        monkeypatch.setattr(
+            f"tallystick.services.books.{module}.customer_accounts", lambda *_: both
+        )
+    await alert(books, STORY.fan_in(0, account=both[1]))
+    assert await numbers(books) == await numbers(books, account=both[1]) == [1]
+    assert (
+        tuple(each.party.account for each in (await books.ask(case_file, ANNA, 1)).accounts) == both
+    )
+
+
 async def test_high_scores_without_a_verdict_become_alerts_of_the_payers_bank(database, vault):
     story = noticed_town()
     books = await filled_books(database, story.town, vault)
