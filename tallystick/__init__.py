@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
+    from tallystick.network.wire.transactions.controls import RestrictionFlag
     from tallystick.wallet.blocking import BlockingWallet
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core import outcomes
+    from tallystick.wallet.core.control_builder import customer_pseudonym
     from tallystick.wallet.core.outcomes import (
         Accepted,
         Expired,
@@ -65,6 +67,8 @@ _HOMES = {
     "tallystick.wallet.transport.app_token": ("AppToken",),
     "tallystick.wallet.blocking": ("BlockingWallet",),
     "tallystick.wallet.client": ("Wallet",),
+    "tallystick.network.wire.transactions.controls": ("RestrictionFlag",),
+    "tallystick.wallet.core.control_builder": ("customer_pseudonym",),
     "tallystick.wallet.core.payee_credential": ("Badge",),
     "tallystick.wallet.core.payment_request": ("PaymentRequest", "RequestVerdict"),
     "tallystick.wallet.core.outcomes": (
@@ -132,6 +136,7 @@ __all__ = [
     "RequestState",
     "RequestStatus",
     "RequestVerdict",
+    "RestrictionFlag",
     "Settled",
     "Signer",
     "Statement",
@@ -143,6 +148,7 @@ __all__ = [
     "WalletError",
     "absence_from_bytes",
     "absence_to_bytes",
+    "customer_pseudonym",
     "errors",
     "load_genesis",
     "outcomes",
