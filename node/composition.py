@@ -23,9 +23,10 @@ from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.app import make_app
+from tallystick.node.api.assessment_rules import ScoredPayments
 from tallystick.node.api.credential_expiry import expiring_of_node
 from tallystick.node.api.dependencies import ApiParts, Network
-from tallystick.node.api.fraud_client import ScoredPayments, scored_submitter
+from tallystick.node.api.fraud_client import scored_submitter
 from tallystick.node.api.metrics import Meters
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.api.state_metrics import (

@@ -13,6 +13,7 @@ from benches import (
     amlsim,
     books,
     cache,
+    controls,
     disk,
     endurance,
     finality,
@@ -52,6 +53,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "kinds": (
         "a validator's cost per payment by kind and protocol level, compared in one process",
         payment_kinds.main,
+    ),
+    "controls": (
+        "what limit rows and open authorizations add to a payment's cost, compared in one process",
+        controls.main,
     ),
     "requests": (
         "time to pay a payment request, compared with a plain payment",

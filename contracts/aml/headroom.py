@@ -25,14 +25,21 @@ class Headroom:
 
 
 def headroom(
-    rules: ActiveRules, tier: int, window: Window | None, asset: str, time_ms: int
+    rules: ActiveRules,
+    tier: int,
+    window: Window | None,
+    asset: str,
+    time_ms: int,
+    deferred_minor: int = 0,
 ) -> Headroom:
     """Return how much of `asset` an account of `tier` can still send at block time `time_ms`.
 
-    `window` holds the amounts that the account has sent so far.
+    `window` holds the amounts that the account has sent so far. `deferred_minor` is the total
+    of its reserved and queued payments in the last 24 hours, which the window leaves out.
     """
     limits = rules.get((asset, tier), NO_LIMITS)
     sent_minor = 0 if window is None else window.sent_minor(hour_of(time_ms))
+    sent_minor += deferred_minor
     cap = None if limits.cap is None else limits.cap.limit_minor
     limit = None if limits.rolling is None else limits.rolling.limit_minor
     free = 0 if cap is None or limit is None else max(0, min(cap, limit - sent_minor))

@@ -3,6 +3,7 @@
 `tallystick.contracts.pending` and `tallystick.contracts.expiry_index` maintain them.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import Annotated, Final, Literal
 
@@ -112,8 +113,12 @@ def pending_key(bank: int, account: bytes, id_: bytes) -> bytes:
 
 def deal_key(instruction: Instruction) -> bytes:
     """Return the state key of a deal, which depends only on its name and its two debtors."""
-    debtors = sorted({leg.debtor for leg in instruction.legs})
-    return DEAL + _DEAL.hash(instruction.request + b"".join(debtors))
+    return named_deal_key(instruction.request, [leg.debtor for leg in instruction.legs])
+
+
+def named_deal_key(request: bytes, debtors: Iterable[bytes]) -> bytes:
+    """Return the state key of a deal, given the hash of its name and its debtors in any order."""
+    return DEAL + _DEAL.hash(request + b"".join(sorted(set(debtors))))
 
 
 def terms_digest(instruction: Instruction) -> bytes:

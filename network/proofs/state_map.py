@@ -241,6 +241,10 @@ class StateMap:
         bucket, _ = self._tip.path(key_hash)
         return dict(iter_unpack(_PAIR, bucket)).get(key_hash)
 
+    def contains(self, key_hash: bytes) -> bool:
+        """Return whether the committed map has a key. This is faster than `get`."""
+        return _position(BUCKET_PREFIX + self._tip.path(key_hash)[0], key_hash) >= 0
+
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all committed (key hash, leaf hash) pairs in ascending order, as accepted by
         `load`.

@@ -26,7 +26,10 @@ FORMAT: Final = "tallystick/record"
 
 _NAME: Final = re.compile(
     r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
-    r"|appointed/(?P<bank>[0-9]{1,9})"
+    r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from"
+)
+_BANK_NAME: Final = re.compile(
+    r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
 )
 
 
@@ -35,6 +38,17 @@ TIER_KEY: Final = b"tier/"
 
 APPOINTED: Final = b"appointed/"
 """The key prefix of reviewer appointment records."""
+
+_CUSTOMER: Final = b"customer/"
+_OF_A_BANK: Final = {
+    APPOINTED: re.compile(""),
+    b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
+    b"bank-role/": re.compile("[a-z-]{1,24}"),
+    _CUSTOMER: re.compile("[0-9a-f]{64}"),
+}
+"""The key prefixes of named records that belong to one bank, with the form of the name's last part.
+The bank's number follows the prefix.
+"""
 
 
 class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -60,8 +74,12 @@ def key_of(name: str) -> bytes:
     """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
 
     Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
-    `rules` and `members`, where ID is 40 hex digits.
+    `rules` and `members`, where ID is 40 hex digits. From protocol level 4, there are also
+    `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`, `customer/BANK/PSEUDONYM` (64
+    hex digits) and `controls-from`.
     """
+    if (key := _bank_key_of(name)) is not None:
+        return key
     found = _NAME.fullmatch(name)
     if found is None:
         raise Refused(
@@ -69,10 +87,25 @@ def key_of(name: str) -> bytes:
             f"{name!r} is not a record name; use account/ID (40 hex digits), asset/CODE, "
             "role/NAME, rules or members",
         )
-    if found["bank"] is not None:
-        return APPOINTED + int(found["bank"]).to_bytes(4, "big")
     account = found["account"]
     return name.encode() if account is None else found["of"].encode() + bytes.fromhex(account)
+
+
+def _bank_key_of(name: str) -> bytes | None:
+    found = _BANK_NAME.fullmatch(name)
+    if found is None:
+        return None
+    prefix, rest = found["of"].encode(), found["rest"] or ""
+    if prefix not in _OF_A_BANK or not _OF_A_BANK[prefix].fullmatch(rest):
+        return None
+    last = bytes.fromhex(rest) if prefix == _CUSTOMER else rest.encode()
+    return prefix + int(found["bank"]).to_bytes(4, "big") + last
+
+
+def bank_of_key(key: bytes) -> int | None:
+    """Return the bank that a named record is confidential to, or None if it is not a bank's."""
+    prefix, slash, rest = key.partition(b"/")
+    return int.from_bytes(rest[:4], "big") if prefix + slash in _OF_A_BANK else None
 
 
 def shown_key(key: bytes) -> str:
@@ -80,8 +113,11 @@ def shown_key(key: bytes) -> str:
     for of in (ACCOUNT_KEY, TIER_KEY):
         if key.startswith(of):
             return f"{of.decode()}{key.removeprefix(of).hex()}"
-    if key.startswith(APPOINTED):
-        return f"{APPOINTED.decode()}{int.from_bytes(key.removeprefix(APPOINTED), 'big')}"
+    if (bank := bank_of_key(key)) is not None:
+        prefix, _, rest = key.partition(b"/")
+        last = rest[4:].hex() if key.startswith(_CUSTOMER) else rest[4:].decode("ascii", "replace")
+        name = f"{prefix.decode()}/{bank}/{last}".removesuffix("/")
+        return name if _bank_key_of(name) == key else key.hex()
     name = key.decode("ascii", "replace")
     return name if _NAME.fullmatch(name) else key.hex()
 

@@ -65,17 +65,24 @@ class Network:
         return self._digester.digest(transaction)
 
     def headroom(
-        self, account: AccountView, rules: bytes | None, height: int, time_ms: int
+        self,
+        account: AccountView,
+        rules: bytes | None,
+        height: int,
+        time_ms: int,
+        deferred_minor: Callable[[str], int] = lambda asset: 0,
     ) -> tuple[Headroom, ...]:
         """Return how much the account may still send of each asset under its AML limits.
 
         The limits are those in force in the block after `height`. `rules` is the ledger's encoded
-        `rules` record.
+        `rules` record. `deferred_minor` returns the account's reserved payments in an asset.
         """
         active = active_rules(rules, height + 1)
         added = sorted({asset for asset, _ in active} - self.exponents.keys())
         return tuple(
-            headroom(active, account.tier, account.window(asset), asset, time_ms)
+            headroom(
+                active, account.tier, account.window(asset), asset, time_ms, deferred_minor(asset)
+            )
             for asset in (*self.exponents, *added)
         )
 

@@ -8,12 +8,19 @@ _PATH_PATTERNS = {
     "account": "^(0x)?[0-9a-fA-F]{40}$",
     "address": "^(0x)?[0-9a-fA-F]{40}$",
     "id": "^(0x)?[0-9a-fA-F]{64}$",
+    "key": "^(0x)?[0-9a-fA-F]{66}$",
     "height": "^[0-9]{1,18}$",
     "bank": "^[0-9]{1,10}$",
 }
 _QUERY_PATTERNS = {
-    "name": r"^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members)$",
+    "name": (
+        "^((account|tier)/[0-9a-f]{40}|(asset|limits|bank-limits/[0-9]{1,9})/[A-Z][A-Z0-9]{2,11}"
+        "|(role|bank-role/[0-9]{1,9})/[a-z-]{1,24}|customer/[0-9]{1,9}/[0-9a-f]{64}"
+        "|appointed/[0-9]{1,9}|assets|rules|members|controls-from)$"
+    ),
     "digest": _PATH_PATTERNS["id"],
+    "request": _PATH_PATTERNS["id"],
+    "counterparty": _PATH_PATTERNS["account"],
     "body_id": _PATH_PATTERNS["id"],
     "valid_until_ms": "^[0-9]{1,16}$",
     "read": "^(local|quorum)$",

@@ -1,46 +1,50 @@
 """Handlers that read receipts, transactions, accounts, records and blocks from the certified
 ledger. Blocks that are not final are never exposed.
 
-`read:own` covers the accounts of the principal's participant and the receipts in which that
-participant pays or is paid. A token bound to accounts covers their records, their outgoing payments
-and their settled incoming payments.
-
-Account ids are derived from public numbers, so responses may distinguish another bank's account
-(403) from a nonexistent one (404). Payment ids can be guessed, so a response must never reveal
-whether another bank's account has used an id.
+The access rules are in `tallystick.node.api.visibility`.
 """
 
 import asyncio
 import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from typing import Final, TypeAlias
 
 import msgspec
 from aiohttp import web
 from pydantic import BaseModel
 
-from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
+from tallystick.contracts.aml.limit_status import StateView, deferred_minor
+from tallystick.network.proofs.governance_records import RULES_KEY
 from tallystick.network.proofs.json_format import receipt_to_bytes, to_document
-from tallystick.network.proofs.receipts import Receipt, Status, for_customer, without_findings
-from tallystick.network.proofs.state_records import APPOINTED, TIER_KEY, key_of, record_to_bytes
+from tallystick.network.proofs.pending_records import PendingRecord, PendingState
+from tallystick.network.proofs.receipts import Receipt, Status, without_findings
+from tallystick.network.proofs.state_records import key_of, record_to_bytes
 from tallystick.network.proofs.verifier import ACCOUNT_KEY
 from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import decimals_of
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Attest, Payment, parties_of
-from tallystick.network.wire.transactions.codec import NUMBER_OF, TRANSACTION, begins_with
+from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import NUMBER_OF, begins_with, body_id
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.schemas import plain
 from tallystick.node.api.submission import body_of, read_body
+from tallystick.node.api.visibility import (
+    check_account,
+    check_ids,
+    check_receipt,
+    check_record,
+    may_see_attestations,
+    may_see_findings,
+)
 from tallystick.server import bounds
-from tallystick.server.auth.tokens import Principal, Scope
+from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.parameters import path_bytes, query_bytes
 
@@ -48,10 +52,6 @@ _UNTIL_MS = re.compile(r"[0-9]{1,16}")
 _HEIGHT_MAX: Final = 2**63 - 1
 
 _ATTEST: Final = NUMBER_OF[Attest]
-_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/")
-"""State key prefixes that a token bound to accounts may read. These records determine its balances
-and limits.
-"""
 
 IDS_AT_ONCE: Final = 128
 """Number of ids looked up per event loop iteration, about a millisecond of work."""
@@ -98,7 +98,9 @@ async def receipt(request: web.Request) -> web.Response:
     reader = parts.node.reader
     place = (None if wanted is None else reader.locate_body(wanted)) or reader.locate(account, id_)
     if place is None:
-        _may_ask_for(principal, account, reader.account(account))
+        check_ids(principal, account, reader.account(account))
+        if reader.pending(account, id_) is not None:
+            raise _pruned_instruction()
         reader.check_known(_deadline(request))
         raise Refused(
             RejectReason.NOT_FOUND,
@@ -107,7 +109,7 @@ async def receipt(request: web.Request) -> web.Response:
     found = await request.app[TURNS].receipt(reader, place.height, place.index)
     # Only a client that had the signed bytes can know the body id.
     is_sender = wanted == found.outcome.body_id
-    _may_see_receipt(parts, principal, found, is_sender)  # authorize before revealing anything
+    check_receipt(reader, principal, found, is_sender)  # authorize before revealing anything
     if digest is not None and place.digest != digest:
         raise Refused(
             RejectReason.NOT_FOUND,
@@ -122,7 +124,7 @@ async def receipt(request: web.Request) -> web.Response:
         raise Refused(
             RejectReason.NOT_FOUND, "There is no receipt with that body_id for this account and id."
         )
-    if not _may_see_findings(parts, principal, found):
+    if not may_see_findings(reader, principal, found):
         found = without_findings(found)
     # Use the canonical encoding, so that a response saved with `curl` can be verified.
     return web.Response(body=receipt_to_bytes(found), content_type="application/json")
@@ -134,7 +136,7 @@ async def used_ids(request: web.Request) -> web.Response:
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     account, reader = AccountId(path_bytes(request, "account", 20)), parts.node.reader
-    _may_ask_for(principal, account, reader.account(account))
+    check_ids(principal, account, reader.account(account))
     asked = body_of(await read_body(request), schemas.IdsRequest)
     used: list[str] = []
     places: defaultdict[int, list[int]] = defaultdict(list)
@@ -143,6 +145,8 @@ async def used_ids(request: web.Request) -> web.Response:
         if place is not None:
             used.append(text)
             places[place.height].append(place.index)
+        elif reader.pending(account, bytes.fromhex(text)) is not None:
+            used.append(text)
         if not number % IDS_AT_ONCE:
             await asyncio.sleep(0)
     answer = schemas.IdsResponse(used=used, complete=_has_every_block(reader))
@@ -177,7 +181,7 @@ async def _with_receipts(
         # A payment that was decided in a later block than the one that ordered it has no bytes in
         # this block. Clients fetch those receipts individually.
         here = [index for index in sorted(indexes) if index < len(block.bodies)]
-        if not _may_see_attestations(request[PRINCIPAL]):
+        if not may_see_attestations(request[PRINCIPAL]):
             here = [index for index in here if not begins_with(block.bodies[index], _ATTEST)]
         if not here:
             continue
@@ -204,7 +208,7 @@ async def absence(request: web.Request) -> web.Response:
         raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
     reader = parts.node.reader
     if Scope.READ_ALL not in principal.scopes:
-        _may_see_account(principal, account, reader.account(account))
+        check_account(principal, account, reader.account(account))
     if reader.height == 0:
         raise Refused(RejectReason.NOT_FOUND, "No block is certified yet.")
     async with request.app[TURNS].turn():
@@ -225,19 +229,48 @@ async def transaction(request: web.Request) -> web.Response:
     place = reader.locate(account, id_)
     if place is not None:
         found = await request.app[TURNS].receipt(reader, place.height, place.index)
-        _may_see_receipt(parts, principal, found)
+        check_receipt(reader, principal, found)
         return _model(_ordered(found))
     record = reader.account(account)
-    _may_ask_for(principal, account, record)
+    check_ids(principal, account, record)
+    if (pending := reader.pending(account, id_)) is not None:
+        return _model(_still_pending(account, id_, pending))
     if not parts.waits(account, id_):
         reader.check_known(_deadline(request))
         raise Refused(
             RejectReason.NOT_FOUND,
             "The transaction is neither on the certified ledger nor pending at this node.",
         )
-    _may_see_account(principal, account, record)
+    check_account(principal, account, record)
     waiting = schemas.TransactionResponse(account=account.hex(), id=id_.hex(), state="received")
     return _model(waiting)
+
+
+def _pruned_instruction() -> Refused:
+    return Refused(
+        RejectReason.BELOW_SNAPSHOT,
+        "An instruction has used this id, but this node no longer has the block of its latest "
+        "outcome. GET /v1/accounts/{account}/pending/{id} returns a proof of its state.",
+    )
+
+
+def _still_pending(account: bytes, id_: bytes, record: PendingRecord) -> BaseModel:
+    """Describe an instruction whose block was pruned. Its index in that block is unknown."""
+    if record.state == PendingState.ENDED:
+        raise _pruned_instruction()
+    status = Status.QUEUED if record.state == PendingState.QUEUED else Status.HELD
+    return schemas.TransactionResponse.model_validate(
+        {
+            "account": account.hex(),
+            "id": id_.hex(),
+            "digest": record.digest.hex(),
+            "body_id": body_id(record.instruction).hex(),
+            "state": "waiting",
+            "status": status.name.lower(),
+            "reason": BY_NUMBER[record.reason].code,
+            "height": record.height,
+        }
+    )
 
 
 def _deadline(request: web.Request) -> int | None:
@@ -277,13 +310,14 @@ async def account(request: web.Request) -> web.Response:
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     id_ = AccountId(path_bytes(request, "account", 20))
-    reader = _certified(parts)
+    reader = certified(parts)
     record = reader.account(id_)
     if record is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
-    _may_see_account(principal, id_, record)
+    check_account(principal, id_, record)
     proven = reader.proven(ACCOUNT_KEY + id_)
-    certified, rules = proven.block.header, reader.proven(RULES_KEY).value
+    header, rules = proven.block.header, reader.proven(RULES_KEY).value
+    controls = StateView(header.height, header.time_ms, reader.account, reader.record).controls()
     return _model(
         schemas.AccountResponse(
             account=id_.hex(),
@@ -296,12 +330,16 @@ async def account(request: web.Request) -> web.Response:
             headroom=[
                 schemas.Headroom.model_validate({"rule": "R04"} | plain(left))
                 for left in parts.network.headroom(
-                    record, rules, certified.height, certified.time_ms
+                    record,
+                    rules,
+                    header.height,
+                    header.time_ms,
+                    partial(deferred_minor, controls, id_),
                 )
                 if left.cap_minor is not None and left.limit_minor is not None
             ],
-            height=certified.height,
-            time_ms=certified.time_ms,
+            height=header.height,
+            time_ms=header.time_ms,
             state_root=proven.block.result.state_root.hex(),
             proof=schemas.AccountProof(
                 key=proven.key.hex(),
@@ -320,28 +358,13 @@ async def record(request: web.Request) -> web.Response:
     body can be saved and verified offline.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    key, reader = key_of(request.query.get("name", "")), _certified(parts)
-    is_bound = principal.is_customer and Scope.READ_ALL not in principal.scopes
-    if is_bound and not key.startswith(_CUSTOMER_RECORDS):
-        raise Refused(
-            RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
-        )
-    for of in (ACCOUNT_KEY, TIER_KEY):
-        if key.startswith(of):
-            named = AccountId(key.removeprefix(of))
-            _may_see_account(principal, named, reader.account(named))
-    if key.startswith(
-        APPOINTED
-    ):  # a payer who knew the dual approval threshold could stay below it
-        bank = int.from_bytes(key.removeprefix(APPOINTED), "big")
-        whole = principal.participant == bank and not principal.is_customer
-        if not whole and Scope.READ_ALL not in principal.scopes:
-            raise Refused(RejectReason.FOREIGN_ACCOUNT)
+    key, reader = key_of(request.query.get("name", "")), certified(parts)
+    check_record(reader, principal, key)
     body = record_to_bytes(reader.proven(key))
     return web.Response(body=body, content_type="application/json")
 
 
-def _certified(parts: ApiParts) -> Ledger:
+def certified(parts: ApiParts) -> Ledger:
     """Return the ledger reader. Raises `Refused(NOT_READY)` until the first block is certified,
     because proofs need one.
     """
@@ -379,85 +402,9 @@ async def block(request: web.Request) -> web.Response:
             header=to_document(found.header),
             result=to_document(found.result),
             certificate=None if found.certificate is None else to_document(found.certificate),
-            body_ids=[body_id.hex() for body_id in found.body_ids],
+            body_ids=[each.hex() for each in found.body_ids],
         )
     )
-
-
-def _may_see_receipt(
-    parts: ApiParts, principal: Principal, found: Receipt, is_sender: bool = False
-) -> None:
-    """Raise `Refused` unless the principal may read everything, or owns the payer's or payee's
-    account.
-
-    The payee's side does not see a held payment before it settles, because that would tip off the
-    customer. A token bound to the payee's account sees only settled receipts without findings.
-    """
-    if Scope.READ_ALL in principal.scopes:
-        return
-    transaction = TRANSACTION.decode(found.transaction)
-    payer, payee = map(AccountId, parties_of(transaction))
-    is_settled = found.outcome.status == Status.SETTLED
-    if principal.is_customer:
-        for_payee = is_settled and for_customer(found) is not None
-    else:
-        for_payee = is_settled or not isinstance(transaction, Payment)
-    accounts = (payer, payee) if for_payee else (payer,)
-    if not any(_is_own(principal, each, parts.node.reader.account(each)) for each in accounts):
-        raise Refused(RejectReason.FOREIGN_ACCOUNT)
-    if isinstance(transaction, Attest) and not (is_sender or _may_see_attestations(principal)):
-        raise Refused(
-            RejectReason.FORBIDDEN,
-            "This token may not read this transaction, because it is a service's attestation "
-            "that may concern another bank's payment. Use a token with the scope read:all, or "
-            "a token that is bound to the attesting service's account.",
-        )
-
-
-def _may_see_attestations(principal: Principal) -> bool:
-    """Return whether the caller may see attestations, such as fraud scores, among an account's
-    transactions.
-
-    This requires `read:all` or a token bound to accounts. It is not enough for the caller's bank to
-    host the attesting service's account.
-    """
-    return Scope.READ_ALL in principal.scopes or principal.is_customer
-
-
-def _may_see_findings(parts: ApiParts, principal: Principal, found: Receipt) -> bool:
-    """Return whether the principal may see a receipt's AML findings. Only the payer's bank and the
-    supervisor may, to avoid tipping off the payee.
-    """
-    payer = AccountId(found.outcome.account)
-    return Scope.READ_ALL in principal.scopes or (
-        not principal.is_customer and _is_own(principal, payer, parts.node.reader.account(payer))
-    )
-
-
-def _may_see_account(principal: Principal, account: AccountId, record: AccountView | None) -> None:
-    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal has `read:all` or owns the account."""
-    if Scope.READ_ALL not in principal.scopes and not _is_own(principal, account, record):
-        raise Refused(RejectReason.FOREIGN_ACCOUNT)
-
-
-def _may_ask_for(principal: Principal, account: AccountId, record: AccountView | None) -> None:
-    """Refuse a caller who may not read the account. Call this before reporting that one of its
-    payments was not found.
-
-    An unauthorized principal must get the same response for used and unused ids. A nonexistent
-    account has no used ids to hide.
-    """
-    if record is not None:
-        _may_see_account(principal, account, record)
-
-
-def _is_own(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
-    """Return whether the account belongs to the caller. A customer owns the accounts listed in
-    their access token, and a bank owns all accounts that it hosts.
-    """
-    if principal.is_customer:
-        return account in principal.accounts
-    return record is not None and record.participant == principal.participant is not None
 
 
 def _model(model: BaseModel) -> web.Response:

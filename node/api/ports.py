@@ -13,12 +13,13 @@ from tallystick.contracts.aml.rolling_window import Window
 from tallystick.network.proofs.checkpoints import CheckpointDocument
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.non_inclusion import AbsenceProof
+from tallystick.network.proofs.pending_records import PendingRecord
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.signed_notes import Note
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.blocks import Header, Result
-from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId
+from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.transactions import Ready
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
@@ -42,6 +43,12 @@ class AccountView(Protocol):
         """The balances as (asset code, minor units), sorted by code."""
         ...
 
+    @property
+    def seed(self) -> bytes:
+        """The secret that blinds the account's records. Customers must not be shown it."""
+        ...
+
+    def balance(self, code: str, /) -> int: ...
     def window(self, code: str, /) -> Window | None:
         """Return the rolling window of the account's outgoing payments in an asset, or None if it
         has none.
@@ -97,7 +104,27 @@ class Ledger(Protocol):
         """The protocol level under which the next block will be executed."""
         ...
 
-    def account(self, account: AccountId, /) -> AccountView | None: ...
+    @property
+    def may_need_assessments(self) -> bool:
+        """False only if no limit row needs a score, a screening or a monitoring result."""
+        ...
+
+    def account(self, account: bytes, /) -> AccountView | None: ...
+    def written_height(self, account: bytes, /) -> int:
+        """Return the height of the block that last changed an existing account."""
+        ...
+
+    def record(self, key: bytes, /) -> bytes | None:
+        """Return the value of a state record other than an account, without a proof."""
+        ...
+
+    def pending(self, account: bytes, payment_id: bytes, /) -> PendingRecord | None:
+        """Return the record of an instruction that is pending or has recently ended, or None.
+
+        Such a record keeps the id in use even if `locate` no longer finds the instruction's block.
+        """
+        ...
+
     def proven(self, key: bytes, /) -> ProvenRecord:
         """Return a record of the ledger state, with a Merkle proof against a certified block's
         state root.

@@ -1,7 +1,7 @@
 """Serves the current keys of a bank's root account, so that payers can verify the bank's
-signatures.
+signatures, and confirms whether a given key belongs to any other account.
 
-The response contains only the keys and the signing threshold.
+The responses contain only public keys and signing thresholds.
 """
 
 from aiohttp import web
@@ -12,6 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
 from tallystick.node.api.diagnostics import lag
+from tallystick.server.http.parameters import path_bytes
 
 
 async def root_keys(request: web.Request) -> web.Response:
@@ -36,4 +37,21 @@ async def root_keys(request: web.Request) -> web.Response:
     model = schemas.RootKeysResponse(
         bank=bank, keys=[key.hex() for key in record.keys], threshold=record.threshold
     )
+    return web.Response(text=model.model_dump_json(), content_type="application/json")
+
+
+async def account_key(request: web.Request) -> web.Response:
+    """Respond with whether a key is one of an account's current keys. An account that does not
+    exist has none.
+    """
+    parts = request.app[PARTS]
+    account, key = path_bytes(request, "account", 20), path_bytes(request, "key", 33)
+    if lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
+        raise Refused(
+            RejectReason.NOT_READY,
+            "This node is not caught up with the network, so its copy of the account's keys may "
+            "be out of date. Try another node.",
+        )
+    record = parts.node.reader.account(account)
+    model = schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)
     return web.Response(text=model.model_dump_json(), content_type="application/json")

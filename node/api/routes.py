@@ -8,7 +8,7 @@ marked `served_by_observer`, and requires `read:all` for the protected ones.
 from dataclasses import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api import schemas
+from tallystick.node.api import control_schemas, schemas
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.metrics import METRICS_READERS
@@ -29,6 +29,7 @@ _LOOKUP = (
     RejectReason.OVERLOADED,
     RejectReason.NOT_READY,
 )
+_OWN_LOOKUP = (*_LOOKUP, RejectReason.FOREIGN_ACCOUNT)
 _NEEDED = "Required."
 _DEADLINE = (
     "valid_until_ms",
@@ -182,6 +183,53 @@ ROUTES: tuple[Route, ...] = (
         refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT),
     ),
     Route(
+        "limits",
+        "GET",
+        "/v1/accounts/{account}/limits",
+        _ACCOUNT_READERS,
+        "Get the limit rows that apply to an account, their usage, and its reserved funds and "
+        "restrictions. A token bound to accounts gets only visible rows and reserved funds.",
+        control_schemas.LimitsResponse,
+        query=(_READ,),
+        refusals=_OWN_LOOKUP,
+    ),
+    Route(
+        "controls",
+        "GET",
+        "/v1/accounts/{account}/controls",
+        _READERS,
+        "Get the controls records of an account and its customer, with proofs. Only the account's "
+        "bank and supervisors may read them.",
+        None,
+        query=(_READ,),
+        refusals=_OWN_LOOKUP,
+    ),
+    Route(
+        "pending",
+        "GET",
+        "/v1/accounts/{account}/pending/{id}",
+        _ACCOUNT_READERS,
+        "Get the state record of a pending instruction, with a proof. Parties other than the payer "
+        "may read only an open authorization or deal.",
+        None,
+        query=(_READ,),
+        refusals=_OWN_LOOKUP,
+    ),
+    Route(
+        "deal",
+        "GET",
+        "/v1/accounts/{account}/deal",
+        _ACCOUNT_READERS,
+        "Get the state record of a deal in which the account is a debtor, with a proof.",
+        None,
+        query=(
+            ("request", f"The hash of the deal's name (32 bytes, hex). {_NEEDED}"),
+            ("counterparty", f"The other debtor's account (20 bytes, hex). {_NEEDED}"),
+            _READ,
+        ),
+        refusals=_OWN_LOOKUP,
+    ),
+    Route(
         "address",
         "GET",
         "/v1/accounts/{account}/addresses/{address}",
@@ -213,6 +261,16 @@ ROUTES: tuple[Route, ...] = (
         served_by_observer=False,
     ),
     Route(
+        "account_key",
+        "GET",
+        "/v1/accounts/{account}/keys/{key}",
+        _ANYBODY_KNOWN,
+        "Check whether a public key is one of an account's current keys. The response has no proof.",
+        schemas.AccountKeyResponse,
+        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
+        served_by_observer=False,
+    ),
+    Route(
         "record",
         "GET",
         "/v1/records",
@@ -224,8 +282,9 @@ ROUTES: tuple[Route, ...] = (
             (
                 "name",
                 (
-                    "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules` "
-                    f"or `members`. {_NEEDED}"
+                    "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules`, "
+                    "`members`, `limits/USD`, `bank-limits/BANK/USD`, `bank-role/BANK/ROLE` or "
+                    f"`customer/BANK/PSEUDONYM`. {_NEEDED}"
                 ),
             ),
             _READ,

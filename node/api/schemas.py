@@ -217,6 +217,12 @@ class RootKeysResponse(_Model):
     threshold: int
 
 
+class AccountKeyResponse(_Model):
+    """Whether a key is one of an account's current keys."""
+
+    is_current: bool
+
+
 class HandOverResponse(_Model):
     """The result of a leadership transfer."""
 

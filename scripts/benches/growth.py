@@ -21,6 +21,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.table import Table
 
+from benches.controlled_ledger import describe_growth, state_growth
 from benches.grown_ledger import grow
 from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
 from localnet.network import LocalNetwork
@@ -197,7 +198,9 @@ def main(arguments: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="tallystick-growth-") as folder:
         sizes = tuple(options.accounts)
         result = measure(Path(folder), sizes, options.seconds, options.rounds)
+        result["state_bytes_by_day"] = state_growth(Path(folder, "controls"))
     Console().print(table(result))
+    Console().print(describe_growth(result["state_bytes_by_day"]))
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0

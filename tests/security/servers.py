@@ -97,6 +97,7 @@ def _node(stage: Stage) -> Server:
         "id": TRANSACTION.decode(stage.settled).id.hex(),
         "height": "1",
         "address": OWN.hex(),
+        "key": "02" * 33,
         "bank": "1",
         "signed": stage.settled.hex(),
     }

@@ -172,6 +172,15 @@ class FakeLedger:
     def account(self, account: AccountId, /) -> Account | None:
         return self.accounts.get(account)
 
+    def record(self, key: bytes, /) -> None:
+        """Return None, because the ledger has only accounts."""
+
+    def pending(self, account: bytes, payment_id: bytes, /) -> None:
+        """Return None, because nothing is pending."""
+
+    def written_height(self, account: bytes, /) -> int:
+        return 1
+
     def proven(self, key: bytes, /) -> ProvenRecord:
         record = self.accounts.get(AccountId(key.removeprefix(b"account/")))
         value = None if record is None else record.encode()

@@ -113,7 +113,15 @@ LEDGER_READS = {
         "GET /v1/transactions/{account}/{id}",
         "GET /v1/absences/{account}/{id}",
     ),
-    **rows(allow(OWNERS), "GET /v1/accounts/{account}", "GET /v1/records"),
+    **rows(
+        allow(OWNERS),
+        "GET /v1/accounts/{account}",
+        "GET /v1/accounts/{account}/limits",
+        "GET /v1/accounts/{account}/pending/{id}",
+        "GET /v1/accounts/{account}/deal",
+        "GET /v1/records",
+    ),
+    "GET /v1/accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),
     **rows(
         allow(NETWORK),
         "GET /v1/accounts/{account}/addresses/{address}",
@@ -138,6 +146,7 @@ NODE = {
     **rows(
         allow(NETWORK),
         "GET /v1/banks/{bank}/keys",
+        "GET /v1/accounts/{account}/keys/{key}",
         "GET /v1/checkpoints/latest",
         "GET /v1/checkpoints/{height}",
     ),
@@ -305,6 +314,7 @@ ACCESS: Mapping[str, Mapping[str, Row]] = {
 
 QUERIES = {
     "GET /v1/absences/{account}/{id}": f"digest={'00' * 32}&valid_until_ms={NOW_MS}",
+    "GET /v1/accounts/{account}/deal": f"request={'00' * 32}&counterparty={'00' * 20}",
     "GET /v1/records": "name=account/$account",
     "GET /v1/blocks": "from=1",
     "GET /v1/history/links": "from=1",

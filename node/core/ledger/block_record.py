@@ -1,13 +1,15 @@
 """The database format of final blocks."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 from msgspec import Struct
 
 from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.blocks import Header, Result
+from tallystick.network.wire.transactions.codec import body_id
 
 
 class BlockRecord(Struct, array_like=True, frozen=True):
@@ -36,17 +38,32 @@ class BlockRecord2(BlockRecord, frozen=True):
     """The encoded `ShownFindings` of each transaction, or empty bytes."""
 
 
+class BlockRecord3(BlockRecord2, frozen=True):
+    """A stored block that also includes the payments that it ended. Their receipts therefore do not
+    need the blocks that ordered them, which may have been pruned.
+
+    This format is used from protocol level 4, and only if the block ended a payment.
+    """
+
+    ended: tuple[bytes, ...]
+    """The encoded transaction of each outcome that follows the block's own."""
+
+
 _first: Final = msgspec.msgpack.Decoder(BlockRecord).decode
 _second: Final = msgspec.msgpack.Decoder(BlockRecord2).decode
-_SIX_FIELDS: Final = b"\x96"
+_third: Final = msgspec.msgpack.Decoder(BlockRecord3).decode
+_BY_FIELD_COUNT: Final[dict[bytes, Callable[[bytes], BlockRecord]]] = {
+    b"\x96": _second,
+    b"\x97": _third,
+}
 
 
 class _Decoder:
-    """Decodes a stored block in either format."""
+    """Decodes a stored block in any format."""
 
     def decode(self, row: bytes) -> BlockRecord:
         """Decode a stored block. Raises msgspec's `DecodeError` if the row is invalid."""
-        return _second(row) if row[:1] == _SIX_FIELDS else _first(row)
+        return _BY_FIELD_COUNT.get(row[:1], _first)(row)
 
 
 BLOCK_RECORD: Final = _Decoder()
@@ -67,6 +84,27 @@ def record_of(
     """
     parts = header, result, certificate, bodies, tuple(outcomes)
     return BlockRecord2(*parts, tuple(findings)) if any(findings) else BlockRecord(*parts)
+
+
+def with_ended(record: BlockRecord, ended: Sequence[bytes]) -> BlockRecord:
+    """Return a block's record with the encoded payments that the block ended."""
+    findings = record.findings if isinstance(record, BlockRecord2) else ()
+    parts = record.header, record.result, record.certificate, record.bodies, record.outcomes
+    return BlockRecord3(*parts, findings, tuple(ended))
+
+
+def ended_in(record: BlockRecord) -> tuple[bytes, ...]:
+    """Return the encoded payments that a block ended, or nothing if they are not stored."""
+    return record.ended if isinstance(record, BlockRecord3) else ()
+
+
+def are_ended_by(ended: Sequence[bytes], record: BlockRecord) -> bool:
+    """Return whether `ended` are exactly the payments that a block's later outcomes name.
+
+    Raises `Refused` if one of these outcomes is malformed.
+    """
+    later = record.outcomes[len(record.bodies) :]
+    return [body_id(raw) for raw in ended] == [OUTCOME.decode(each).body_id for each in later]
 
 
 def findings_on(record: BlockRecord, index: int) -> bytes:

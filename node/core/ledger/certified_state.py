@@ -2,11 +2,11 @@
 Merkle tree whose root the validators sign.
 
 It also contains the other state records and the expiry windows, which group transactions by
-deadline. This module decides which parts stay in memory. Execution is in `contracts`, and non-final
-blocks are in `node.core.ledger.speculative_state`.
+deadline. `accounts` and `records` decide which parts stay in memory. Execution is in `contracts`,
+and non-final blocks are in `node.core.ledger.speculative_state`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from hashlib import sha256
 
@@ -14,16 +14,15 @@ import msgspec
 
 from tallystick.contracts import BlockResult
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account
-from tallystick.network.proofs.control_records import CONTROLS, CUSTOMER
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, WINDOWS_KEY, window_key
-from tallystick.network.proofs.pending_records import DEAL, DUE, PENDING
 from tallystick.network.proofs.state_map import StateMap, leaf_hash
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.transactions import ChangePolicy
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, Accounts, decode_row, leaves_of
-from tallystick.node.core.ledger.key_filter import KeyFilter
+from tallystick.node.core.ledger.records import Records
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.ledger.state_loader import leaves_in
 from tallystick.node.core.ledger.used_ids import TakenIds
@@ -33,16 +32,11 @@ from tallystick.node.core.ports import Pairs
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_MANY = b"waiting/", b"attested/", CONTROLS, CUSTOMER, PENDING, DEAL, DUE
-"""Key prefixes of records that are not cached in memory, because they can be numerous and each is
-read only a few times.
-"""
-
 
 class CertifiedState:
     """The certified state of one ledger. Only `apply` modifies it."""
 
-    __slots__ = ("_controls", "_records", "_rows", "_without_id", "account", "accounts", "ids", "map", "taken", "windows")  # fmt: skip
+    __slots__ = ("_rows", "_without_id", "account", "accounts", "ids", "map", "record", "records", "taken", "windows")  # fmt: skip
 
     def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
         """Create an empty ledger state on top of the database.
@@ -55,13 +49,10 @@ class CertifiedState:
         self.account: Callable[[bytes], Account | None] = self.accounts.get
         self.ids = TakenIds(rows.get, rows.lacking, highest, reserved_ms)
         self.taken = self.ids.taken
+        self.records = Records(rows.get, self.map)
+        self.record: Callable[[bytes], bytes | None] = self.records.get
+        """Returns a state record other than an account, or None."""
         self.windows = Windows(self.record, rows.get)
-        self._records: dict[bytes, bytes] = {}
-        """Cache of the records written since startup, except those under `_MANY` and of closed
-        windows. A window closes every minute, and its record is rarely read.
-        """
-        self._controls = KeyFilter()
-        """The keys of all controls records."""
         self._without_id: dict[bytes, int] = {}
         """Maps the body id of each transaction that was rejected without consuming its id to its
         valid_until_ms. An entry is kept until that deadline.
@@ -73,17 +64,6 @@ class CertifiedState:
     def root(self) -> bytes:
         """The state root."""
         return self.map.root
-
-    def record(self, key: bytes) -> bytes | None:
-        """Return the value stored under `key` in the ledger state, or None if there is none.
-        Accounts are stored separately.
-        """
-        found = self._records.get(key)
-        if found is not None:
-            return found
-        if key.startswith(CONTROLS) and not self._controls.may_contain(key):
-            return None
-        return self._rows.get(schema.RECORD + key)
 
     def place_of(self, key: bytes) -> tuple[bytes, int, int] | None:
         """Return the digest, block height and index of the transaction that used an idempotency
@@ -128,13 +108,13 @@ class CertifiedState:
         self._rows.unsaved.update(rows)
         self.map.commit(self.map.layer(None, leaves))
         self.accounts.update(first.accounts)
-        self._remember(first.records)
+        self.records.update(first.records)
         self.windows.follow()
 
     def load_map(self) -> None:
         """Build the state Merkle tree from the accounts and other state entries in the database."""
         store = self._rows.store
-        self.map.load(leaves_in(store, lambda _, stored: decode_row(stored), self._note_key))
+        self.map.load(leaves_in(store, lambda _, stored: decode_row(stored), self.records.loaded))
 
     def load(self, time_ms: int) -> None:
         """Load the in-memory state other than the Merkle tree from the database at startup.
@@ -171,30 +151,16 @@ class CertifiedState:
         self._remember_without_id(layer)
         self.ids.unwatch(taken)
         self.accounts.update(changes.accounts)
-        self._remember(changes.records)
+        self.records.update(changes.records)
+        if ChangePolicy in {type(body.transaction) for body in layer.bodies}:
+            self.records.note_rows(changes.records.items())
         for index, ended in enumerate(changes.ended, start=len(layer.bodies)):
             pairs[schema.ENDED + ended.digest] = place(height, index, time_ms)
         if WINDOWS_KEY in changes.records:
             self.windows.follow()
             for key in window_keys_before(self.windows.oldest_ms, changes.records):
-                del self._records[key]
+                del self.records.cached[key]
         self.windows.prepare()
-
-    def _remember(self, records: Mapping[bytes, bytes | None]) -> None:
-        """Update the in-memory cache with the state entries that a block changed, and evict the
-        ones that it deleted.
-        """
-        for key, value in records.items():
-            if value is None:
-                self._records.pop(key, None)
-            elif not key.startswith(_MANY):
-                self._records[key] = value
-            else:
-                self._note_key(key)
-
-    def _note_key(self, key: bytes) -> None:
-        if key.startswith(CONTROLS):
-            self._controls.add(key)
 
     def _remember_without_id(self, layer: Layer) -> None:
         rejected = layer.changes.rejected_without_id

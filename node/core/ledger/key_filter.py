@@ -13,7 +13,7 @@ BITS: Final = 2**22
 
 class KeyFilter:
     """A Bloom filter with one hash function. It never misses a key that was added. Keys cannot be
-    removed, so a deleted record costs a database read until the next start.
+    removed, so a deleted record costs a lookup in the state map until the next start.
     """
 
     __slots__ = ("_bits",)

@@ -12,6 +12,7 @@ import msgspec
 
 from tallystick.contracts import BlockInput, check_block, execute_block, first_state, id_reserved_ms
 from tallystick.contracts.state import Account
+from tallystick.network.proofs.control_records import CONTROLS_FROM_KEY
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -37,11 +38,11 @@ from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tallystick.network.wire.membership import EpochMembers, members_digest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import parties_of
+from tallystick.network.wire.transactions import Payment, Transfer, all_parties
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import pruning_boundary as horizon
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, record_of
+from tallystick.node.core.ledger.block_record import BlockRecord, record_of, with_ended
 from tallystick.node.core.ledger.certified_state import CertifiedState, rows_and_leaves
 from tallystick.node.core.ledger.final_blocks import FinalBlocks
 from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, descendants_of
@@ -223,9 +224,7 @@ class Ledger:
         """
         above = None if parent == self.link else self.layers[parent]
         block = self._input(parent, time_ms, bodies)
-        self.state.accounts.fetch(
-            {each for body in bodies for each in parties_of(body.transaction)}
-        )
+        self.state.accounts.fetch(_parties_in(bodies))
         changes = execute_block(LayeredState(self.state, above), block)
         rows, leaves = rows_and_leaves(changes, block.height)
         state = self.state.map.layer(above.state if above is not None else None, leaves)
@@ -298,6 +297,8 @@ class Ledger:
         layer.record = record_of(
             layer.header, layer.result, certificate, bodies, changes.outcomes, changes.findings
         )
+        if changes.ended and self.state.record(CONTROLS_FROM_KEY) is not None:
+            layer.record = with_ended(layer.record, [each.raw for each in changes.ended])
         pairs[schema.at_height(schema.BLOCK, height)] = _encode(layer.record)
         pairs[schema.at_height(schema.LINK, height)] = link
         pairs[schema.FINAL] = height.to_bytes(8, "big") + link
@@ -337,3 +338,16 @@ class Ledger:
         moved = pairs.get(schema.HORIZON)
         if moved is not None:
             self.blocks.forget(horizon.HORIZON.decode(moved))
+
+
+def _parties_in(bodies: Sequence[CheckedBody]) -> set[bytes]:
+    """Return the parties of a block's transactions. Plain payments take a faster path."""
+    parties: set[bytes] = set()
+    for body in bodies:
+        transaction = body.transaction
+        if type(transaction) is Transfer or type(transaction) is Payment:
+            parties.add(transaction.account)
+            parties.add(transaction.creditor)
+        else:
+            parties.update(all_parties(transaction))
+    return parties

@@ -26,19 +26,19 @@ TOGETHER: Final = 256
 def leaves_in(
     store: Store,
     take: Callable[[bytes, bytes], AccountRow],
-    on_record: Callable[[bytes], None] = lambda key: None,
+    on_record: Callable[[bytes, bytes], None] = lambda key, value: None,
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the Merkle leaf of every account and other state entry in the database, as (key hash,
     leaf hash) in no particular order.
 
     `take` is called with each account's id and stored row, and returns the decoded row.
-    `on_record` is called with the key of every other state entry.
+    `on_record` is called with the key and value of every other state entry.
     """
     rows = ((key[1:], take(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT))
     while some := list(islice(rows, TOGETHER)):
         yield from leaves_of(some).items()
     for key, value in store.scan(schema.RECORD):
-        on_record(key[1:])
+        on_record(key[1:], value)
         yield sha256(key[1:]).digest(), leaf_hash(key[1:], value)
 
 

@@ -135,6 +135,9 @@ class Intake:
                 for index, body in enumerate(layer.bodies)
                 for each in (body.body_id, *rivals.get(body.digest, ()))
             ]
+        if layer.changes.ended:  # a payment that also ended in this block gets its final outcome
+            ends = {each.digest: at for at, each in enumerate(layer.changes.ended, len(body_ids))}
+            places = [(ends.get(layer.bodies[at].digest, at), each) for at, each in places]
         submissions.final(header.height, places)
         for waiting in batches.remove(pool.expired(header.time_ms), step):
             past = RejectReason.PAST_DEADLINE

@@ -17,6 +17,7 @@ from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, level_in
 from tallystick.contracts.state_machine import kinds_of
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction
 from tallystick.node.core.block_time import TimeOfDay, clock_alarm
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import CheckedBody
@@ -40,11 +41,13 @@ def known_outcome(ledger: Ledger, body: CheckedBody) -> Answer | None:
     """Return the location of the receipt if the transaction has already been ordered, or None. A
     transaction is never ordered twice.
     """
-    if ledger.state.ids.taken_by(body.key) == body.digest:
+    took_id = ledger.state.ids.taken_by(body.key) == body.digest
+    # An instruction can end after the block that ordered it, and its id's row, were pruned.
+    if took_id or type(body.transaction) is Instruction:
         ended = ledger.state.place_ended(body.digest)
         if ended is not None:
             return Answer("final", body.body_id, height=ended[0], index=ended[1])
-        place = ledger.state.place_of(body.key)
+        place = ledger.state.place_of(body.key) if took_id else None
         if place is not None:
             return Answer("final", body.body_id, height=place[1], index=place[2])
     if ledger.state.was_rejected_without_id(body.body_id):

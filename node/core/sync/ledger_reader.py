@@ -16,6 +16,7 @@ from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import FORMAT, KEPT, CheckpointDocument, note_of
 from tallystick.network.proofs.equivocation_file import EvidenceFile
 from tallystick.network.proofs.merkle import Tree
+from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, pending_key
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
@@ -43,8 +44,9 @@ from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import BodyId, Height, Link
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, findings_on
+from tallystick.node.core.ledger.block_record import BlockRecord, ended_in, findings_on
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.non_inclusion import Absences, Finish
 from tallystick.node.core.ledger.speculative_state import Layer
@@ -140,6 +142,26 @@ class LedgerReader:
     def account(self, account: bytes, /) -> Account | None:
         return self._ledger.account(account)
 
+    @property
+    def may_need_assessments(self) -> bool:
+        """False only if no limit row needs a score, a screening or a monitoring result."""
+        return self._ledger.state.records.may_need_assessments
+
+    def written_height(self, account: bytes, /) -> int:
+        """Return the height of the block that last changed an existing account."""
+        return present(self._ledger.state.accounts.row(account), "no such account").height
+
+    def record(self, key: bytes, /) -> bytes | None:
+        return self._ledger.state.record(key)
+
+    def pending(self, account: bytes, payment_id: bytes, /) -> PendingRecord | None:
+        """Return the record of an instruction that is pending or has recently ended, or None."""
+        payer = self._ledger.account(account)
+        if payer is None or not payer.began:
+            return None
+        value = self.record(pending_key(payer.participant, account, payment_id))
+        return None if value is None else PENDING_RECORD.decode_own(value)
+
     def proven(self, key: bytes, /) -> ProvenRecord:
         """Return the ledger state entry stored under `key` with a Merkle proof, or a proof that
         there is no such entry, as of the last final block.
@@ -170,8 +192,10 @@ class LedgerReader:
         """
         state = self._ledger.state
         place = state.place_of(account + payment_id)
-        if place is None:
-            return None
+        if place is None:  # the instruction's first block may have been pruned before it ended
+            record = self.pending(account, payment_id)
+            ended = None if record is None else state.place_ended(record.digest)
+            return Location(Height(ended[0]), ended[1], record.digest) if record and ended else None
         digest, *ordered = place
         height, index = state.place_ended(digest) or ordered
         return Location(Height(height), index, digest)
@@ -208,10 +232,11 @@ class LedgerReader:
         proven = self._proof_of(height)
         if not 0 <= index < len(proven.record.outcomes):
             raise Refused(RejectReason.NOT_FOUND, f"block {height} has no transaction {index}")
-        if index < len(proven.record.bodies):
-            raw = proven.record.bodies[index]
-        else:
-            raw = self._ended(OUTCOME.decode_own(proven.record.outcomes[index]))
+        stored = proven.record.bodies
+        if index >= len(stored):
+            stored += ended_in(proven.record)
+        raw = stored[index] if index < len(stored) else b""
+        raw = raw or self._from_elsewhere(OUTCOME.decode_own(proven.record.outcomes[index]))
         if not raw:
             raise Refused(
                 RejectReason.BELOW_SNAPSHOT,
@@ -220,15 +245,20 @@ class LedgerReader:
             )
         return receipt_of(raw, proven.proof, _item(proven, index))
 
-    def _ended(self, outcome: Outcome) -> bytes:
-        """Given the final outcome of a payment that was held for review, return the original
-        transaction from the earlier block. Return empty bytes if that block has been pruned.
+    def _from_elsewhere(self, outcome: Outcome) -> bytes:
+        """Return the transaction of an outcome whose block does not store it, or empty bytes.
+
+        A pending instruction is in the state. Otherwise the block that ordered it may have it.
         """
+        pending = self.pending(outcome.account, outcome.id)
+        if pending is not None and body_id(pending.instruction) == outcome.body_id:
+            return pending.instruction
         place = self._ledger.state.place_of(outcome.account + outcome.id)
         if place is None or place[0] != outcome.digest:
             return b""
         ordered = self._ledger.block(place[1])
-        return b"" if ordered is None else ordered.bodies[place[2]]
+        raw = b"" if ordered is None else ordered.bodies[place[2]]
+        return raw if body_id(raw) == outcome.body_id else b""
 
     def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
         """Return the encoded `Bundle` of receipts for these transactions of one block. Outcomes are
@@ -237,9 +267,10 @@ class LedgerReader:
         proven = self._proof_of(height)
         record, ordered = proven.record, len(proven.record.bodies)
         bodies = iter(proven.transactions.paths([each for each in indexes if each < ordered]))
+        paths = proven.outcomes.paths(indexes)  # checks the indexes
         has_findings = bool(indexes) and is_outcome_v2(record.outcomes[indexes[0]])
         items: list[tuple[object, ...]] = []
-        for index, path in zip(indexes, proven.outcomes.paths(indexes), strict=True):
+        for index, path in zip(indexes, paths, strict=True):
             item = Raw(record.outcomes[index]), next(bodies) if index < ordered else (), path
             if has_findings:
                 findings = findings_on(record, index)

@@ -24,6 +24,7 @@ from tallystick.contracts import reserved_since_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import NO_CHANGE, link_of
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import OperationalError, Refused, invariant
@@ -48,10 +49,14 @@ from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.node.maintenance.verify.window_checks import check_windows
 from tallystick.node.storage.memory_store import MemoryStore
 
-ROWS_PER_TRANSACTION_MAX = 6
-"""Maximum state rows that one transaction can add: an account, an expiry window, a row of window
-entries, a held payment, and two in reserve.
+ROWS_PER_TRANSACTION_MAX = 10
+"""Maximum state rows that one transaction can add. A deal adds the most: an expiry window, a row of
+window entries, a pending record, a deal record, and four rows of the expiry index. Two are in
+reserve. An account's tier, controls and customer count towards the transaction that opened it.
 """
+
+ROWS_PER_PARTICIPANT_MAX = bounds.ASSETS_MAX + 8
+"""Maximum state rows for the limit rows and roles of one bank, or of the network."""
 
 ROWS_BELOW_HORIZON_MAX = 2**28
 """Allowance for state rows added by blocks below the pruning boundary, which cannot be counted
@@ -367,7 +372,8 @@ class SnapshotBuilder:
     def _rows_max(self) -> int:
         below = 0 if horizon_of(self._target) is None else ROWS_BELOW_HORIZON_MAX
         counted = ROWS_PER_TRANSACTION_MAX * self._at.transactions + self.height
-        return 1_000 + self._first_rows + counted + below
+        policies = ROWS_PER_PARTICIPANT_MAX * (1 + len(self._genesis.participants))
+        return 1_000 + self._first_rows + policies + counted + below
 
     def drop_state(self) -> None:
         """Discard the partially downloaded state but keep the blocks.

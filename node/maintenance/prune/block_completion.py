@@ -22,7 +22,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import Height, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.block_record import BlockRecord, are_ended_by, ended_in, with_ended
 from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of, whole_from
 from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
 from tallystick.node.core.ports import Pairs, Store
@@ -156,16 +156,12 @@ def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[
     size = 0
     for height in reversed(range(first, above)):
         record = read_block(store, height)
-        if is_whole(record):
-            continue
-        bodies = next(
-            (each.bodies for each in find(height) if _match_tx_root(each.bodies, record)), None
-        )
-        if bodies is None:
+        filled = _filled(record, find)
+        if not is_whole(filled):
             lacking.append(height)
+        if filled is record:
             continue
-        key, value = _whole_row(record, bodies)
-        pairs[key] = value
+        value = pairs[schema.at_height(schema.BLOCK, height)] = _encode(filled)
         size += len(value)
         if size >= SEGMENT_BYTES:
             store.write([pairs])
@@ -176,6 +172,24 @@ def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[
     if pairs:
         store.write([pairs])
     return lacking
+
+
+def _filled(record: BlockRecord, find: Find) -> BlockRecord:
+    """Add to a block the transactions, and the payments that it ended, that a source has."""
+    if _is_complete(record):
+        return record
+    for copy in find(record.header.height):
+        if not is_whole(record) and _match_tx_root(copy.bodies, record):
+            record = replace(record, bodies=copy.bodies)
+        if (ended := ended_in(copy)) and not ended_in(record) and are_ended_by(ended, record):
+            record = with_ended(record, ended)
+        if _is_complete(record):
+            break
+    return record
+
+
+def _is_complete(record: BlockRecord) -> bool:
+    return is_whole(record) and len(record.bodies + ended_in(record)) == len(record.outcomes)
 
 
 def _match_tx_root(bodies: Sequence[bytes], outline: BlockRecord) -> bool:

@@ -4,7 +4,10 @@ A block can be pruned when all of these conditions hold:
 
 - Its ids are no longer reserved (`contracts.deadlines`), so no decision can depend on it.
 - There is a checkpoint above it.
-- Its held payments were resolved long enough ago.
+- Its held payments of the kind `Payment`, which end by their deadline, ended long enough ago.
+
+An instruction never delays pruning. Its state record proves it while it is pending, and the block
+that ends it stores its bytes.
 
 The block is deleted together with its used-id rows, leaving the pruning boundary
 (`node.core.ledger.pruning_boundary`) and the state. An expiry window's entries are deleted once all
@@ -28,6 +31,8 @@ from tallystick.network.proofs.merkle import root_of
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
 from tallystick.network.wire.errors import OperationalError, present
 from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import (
@@ -293,11 +298,12 @@ def _all_ended_before(store: Store, outcomes: Sequence[Outcome], time_ms: int) -
     """Return whether every payment that a block held for manual review was resolved before
     `time_ms`. Otherwise the block cannot be pruned yet.
 
-    The final receipt needs the payment's bytes and the index entry for its id, which are pruned
+    Only the index entry for its id leads to a `Payment`'s final receipt, and that entry is pruned
     with the block that ordered it. After a long outage, that block can be old while the payment is
-    still held.
+    still held. An instruction is found through its state record instead.
     """
-    ends = (store.get(schema.ENDED + each.digest) for each in outcomes if not each.final)
+    held = (each for each in outcomes if not each.final and each.kind != NUMBER_OF[Instruction])
+    ends = (store.get(schema.ENDED + each.digest) for each in held)
     return all(end is not None and schema.place_in(end, 0)[2] < time_ms for end in ends)
 
 

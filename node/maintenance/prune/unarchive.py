@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from tallystick.contracts.replay_protection import flag_of
+from tallystick.network.proofs.control_records import CONTROLS_FROM, CONTROLS_FROM_KEY
 from tallystick.network.proofs.expiry_windows import window_start
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import OUTCOME
@@ -259,11 +260,13 @@ def restore_windows(store: WritableStore, genesis: Genesis) -> None:
     end_ms += window_ms if gone else 0
     if _lacks_deadlines(store, end_ms):
         return
+    stored = store.get(schema.RECORD + CONTROLS_FROM_KEY)
+    controls_from = None if stored is None else CONTROLS_FROM.decode(stored).height
     numbers: dict[int, int] = {}
     pairs: Pairs = {}
     size, height = 0, first_of(store)
     while (record := read_block(store, height)).header.time_ms < end_ms:
-        for start_ms, entries in _entries_of(record, window_ms).items():
+        for start_ms, entries in _entries_of(record, window_ms, controls_from).items():
             if begin_ms <= start_ms < end_ms:
                 number = numbers[start_ms] = numbers.get(start_ms, -1) + 1
                 pairs[schema.consumed_row(start_ms, number)] = entries
@@ -302,7 +305,7 @@ def _whole_windows_from(store: Store, genesis: Genesis) -> int:
     return window_start(latest_ms, parameters.window_ms) + parameters.window_ms
 
 
-def _entries_of(record: BlockRecord, window_ms: int) -> dict[int, bytes]:
+def _entries_of(record: BlockRecord, window_ms: int, controls_from: int | None) -> dict[int, bytes]:
     """Return the replay protection entries for a block's transactions, grouped by the time window
     in which each transaction expires.
 
@@ -314,6 +317,7 @@ def _entries_of(record: BlockRecord, window_ms: int) -> dict[int, bytes]:
             OUTCOME.decode(encoded),
             window_start(decode(raw).valid_until_ms, window_ms),
         )
-        entry = outcome.account + outcome.id + outcome.digest + flag_of(outcome) + outcome.body_id
+        flag = flag_of(outcome, controls_from)
+        entry = outcome.account + outcome.id + outcome.digest + flag + outcome.body_id
         entries[start_ms] = entries.get(start_ms, b"") + entry
     return entries

@@ -9,6 +9,7 @@ block. To keep one error from producing many findings, the child of a damaged bl
 against the stored block hash. `reexecution` re-executes the blocks.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from tallystick.contracts import id_reserved_ms
@@ -26,7 +27,12 @@ from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow
-from tallystick.node.core.ledger.block_record import BlockRecord, own_outcomes
+from tallystick.node.core.ledger.block_record import (
+    BlockRecord,
+    are_ended_by,
+    ended_in,
+    own_outcomes,
+)
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import Horizon
 from tallystick.node.core.ledger.state_loader import leaves_in
@@ -242,6 +248,9 @@ class ChainVerifier:
             self._fault(height, "its transactions do not match its transaction root", Depth.MERKLE)
         if root_of([tree_leaf(each) for each in outcomes]) != record.result.receipts_root:
             self._fault(height, "its outcomes do not match its receipts root", Depth.MERKLE)
+        with suppress(Refused):  # a malformed outcome is reported below
+            if (ended := ended_in(record)) and not are_ended_by(ended, record):
+                self._fault(height, "its ended payments do not match its outcomes", Depth.MERKLE)
         self.transactions += len(ids)
         for index, encoded in enumerate(outcomes):
             try:

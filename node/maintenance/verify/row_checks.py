@@ -22,6 +22,14 @@ from tallystick.contracts.state import (
     Account,
 )
 from tallystick.network.proofs.checkpoints import KEPT
+from tallystick.network.proofs.control_records import (
+    BANK_LIMITS,
+    CONTROLS,
+    CONTROLS_RECORD,
+    CUSTOMER,
+    NETWORK_LIMITS,
+    POLICY_RECORD,
+)
 from tallystick.network.proofs.equivocation import EVIDENCE
 from tallystick.network.proofs.expiry_windows import (
     ENTRY_BYTES,
@@ -29,6 +37,7 @@ from tallystick.network.proofs.expiry_windows import (
     WINDOWS_MARK,
     window_record,
 )
+from tallystick.network.proofs.pending_records import DEAL, DEAL_RECORD, PENDING, PENDING_RECORD
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import EngineName
@@ -51,6 +60,12 @@ _BODIES = msgspec.msgpack.Decoder(list[bytes])
 _RECORD_CODECS = (
     (b"asset/", ASSET),
     (b"participant/", PARTICIPANT),
+    (CONTROLS, CONTROLS_RECORD),
+    (CUSTOMER, CONTROLS_RECORD),
+    (NETWORK_LIMITS, POLICY_RECORD),
+    (BANK_LIMITS, POLICY_RECORD),
+    (PENDING, PENDING_RECORD),
+    (DEAL, DEAL_RECORD),
 )
 
 

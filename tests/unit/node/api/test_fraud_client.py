@@ -22,7 +22,8 @@ from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import Attest, Payment, Subject, Witness
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.node.api import fraud_client
-from tallystick.node.api.fraud_client import ScoredPayments, ScoredSubmitter
+from tallystick.node.api.assessment_rules import ScoredPayments
+from tallystick.node.api.fraud_client import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tests.unit.contracts.ledger import checked
@@ -51,6 +52,7 @@ def rules(within_ms: int) -> SimpleNamespace:
     return SimpleNamespace(
         wanted=lambda bodies, _: {each: within_ms for each in bodies if each == payment()},
         speaker=lambda: SCORE.account,
+        assesses=lambda: False,
     )
 
 
@@ -128,7 +130,9 @@ async def test_payments_that_arrive_together_are_asked_about_together_and_one_wh
     node, app = Node(), web.Application()
     app.router.add_post(PATH, counts)
     every = SimpleNamespace(
-        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000), speaker=lambda: SCORE.account
+        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000),
+        speaker=lambda: SCORE.account,
+        assesses=lambda: False,
     )
     async with TestServer(app) as server:
         asking = ScoredSubmitter(node, str(server.make_url("/")), every, lambda: 77, node.registry)
@@ -164,7 +168,8 @@ def rules_of(at: Scoring) -> ScoredPayments:
             height=ledger.height,
             time_ms=ledger.time_ms,
             account=ledger.account,
-            proven=lambda key: SimpleNamespace(value=ledger.record(key)),
+            record=ledger.record,
+            may_need_assessments=False,
             locate=locate,
         )
 

@@ -55,7 +55,9 @@ async def test_a_node_asks_over_http_and_what_has_no_score_waits_as_the_rule_say
 
     ended = []
     rules = SimpleNamespace(
-        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000), speaker=lambda: bank.speaker.account
+        wanted=lambda bodies, _: dict.fromkeys(bodies, 60_000),
+        speaker=lambda: bank.speaker.account,
+        assesses=lambda: False,
     )
     await bank.start()
     async with TestServer(FraudHttpServer(bank.stream.progress, bank.answers, "").app()) as server:

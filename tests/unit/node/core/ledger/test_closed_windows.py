@@ -20,7 +20,7 @@ def test_a_closed_window_leaves_memory_and_is_still_found() -> None:
         assert lab.answer(0, lab.pay(amount_minor=1, valid_until_ms=until_ms)).state == "final"
         windows.append(window_key(window_start(until_ms, BRISK.window_ms)))
         lab.pass_time(1_000)
-        kept.append(len(ledger.state._records))
+        kept.append(len(ledger.state.records.cached))
     assert max(kept[4:]) == max(kept[:4])
     closed = [ledger.state.record(key) for key in windows[:-4]]
     assert all(record is not None and CLOSED_WINDOW.decode(record).count == 1 for record in closed)

@@ -1,0 +1,138 @@
+"""Reports which limit rows and restrictions apply to an account, and how much of each row is used.
+
+The rows are evaluated by the code that the ledger uses (`Controls`), on a view that is discarded
+afterwards. The result is informational. `LimitStatus.for_customer` defines what a customer may see.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from tallystick.contracts.aml.controls import AccountFacts, Controls
+from tallystick.contracts.aml.counters import SPANS
+from tallystick.contracts.aml.measures import Source
+from tallystick.contracts.aml.measures.definition import Attempt, Measure, Observer
+from tallystick.contracts.aml.profile import Profile, Rule
+from tallystick.network.proofs.control_records import IncomingFinding, Restriction
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
+
+_NO_PAYMENT = Attempt(0, 0, b"", b"")
+
+
+@dataclass(frozen=True, slots=True)
+class RowStatus:
+    """One limit row as it applies to an account. Quantities are in the measure's unit."""
+
+    asset: str
+    source: Source
+    row: LimitRow
+    measure: Measure
+    used: int | None
+    """The total or balance so far. 0 for a limit per payment, and None for an attested measure."""
+    headroom: int | None
+    """How much more the row allows before its action applies. None for an attested measure."""
+    counted_since_ms: int | None
+    """When the row's counter started, or None if it has none. Earlier payments are not included."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConfidentialStatus:
+    """The controls that only the account's bank and supervisors may know."""
+
+    customer: bytes
+    """The customer's pseudonym, or empty if the account is not linked."""
+    customer_accounts: tuple[bytes, ...]
+    restrictions: tuple[Restriction, ...]
+    customer_restrictions: tuple[Restriction, ...]
+    incoming: tuple[IncomingFinding, ...]
+    incoming_total: int
+
+
+@dataclass(frozen=True, slots=True)
+class LimitStatus:
+    """An account's limit rows, reserved funds and restrictions."""
+
+    rows: tuple[RowStatus, ...]
+    reserved: tuple[tuple[str, int], ...]
+    """(asset code, minor units) of the account's pending payments, sorted by code."""
+    confidential: ConfidentialStatus | None
+
+    def for_customer(self) -> "LimitStatus":
+        """Return only the visible rows and the reserved funds.
+
+        A counter's start is omitted, because a hidden row may have started it.
+        """
+        rows = (replace(each, counted_since_ms=None) for each in self.rows if each.row.visible)
+        return LimitStatus(tuple(rows), self.reserved, None)
+
+
+class _Accounts(dict[bytes, AccountFacts | None]):
+    def __init__(self, read: Callable[[bytes], AccountFacts | None]) -> None:
+        super().__init__()
+        self._read = read
+
+    def __missing__(self, name: bytes) -> AccountFacts | None:
+        found = self[name] = self._read(name)
+        return found
+
+
+class StateView:
+    """A read-only `LedgerView` over functions that read one version of the ledger state."""
+
+    def __init__(
+        self,
+        height: int,
+        time_ms: int,
+        account: Callable[[bytes], AccountFacts | None],
+        record: Callable[[bytes], bytes | None],
+    ) -> None:
+        self.height, self.time_ms = height, time_ms
+        self.accounts: Mapping[bytes, AccountFacts | None] = _Accounts(account)
+        self._record = record
+
+    def record(self, key: bytes) -> bytes | None:
+        return self._record(key)
+
+    def controls(self) -> Controls:
+        """Return a new view of the controls. Nothing that it changes is stored."""
+        return Controls(self, lambda *_: NOT_ASSESSED)
+
+
+def limit_status(controls: Controls, name: bytes, assets: Iterable[str]) -> LimitStatus:
+    """Return the status of the existing account `name` in `assets`.
+
+    Rows are ordered by asset. Within an asset, those on sending come before those on receiving.
+    """
+    rows: list[RowStatus] = []
+    bank = None
+    for asset in sorted(assets):
+        profile = controls.full_profile(name, asset)
+        bank = profile.bank
+        rows += (_row_status(profile, *each) for each in profile.outgoing + profile.incoming)
+    own = controls.of_account(name)
+    linked = controls.of_customer(bank, own.customer) if own.customer and bank is not None else None
+    confidential = ConfidentialStatus(
+        own.customer,
+        () if linked is None else linked.members,
+        own.restrictions,
+        () if linked is None else linked.restrictions,
+        own.incoming,
+        own.incoming_total,
+    )
+    return LimitStatus(tuple(rows), tuple(sorted(own.reserved.items())), confidential)
+
+
+def _row_status(profile: Profile, rule: Rule, observe: Observer) -> RowStatus:
+    row, measure = rule.row, rule.measure
+    used = None if measure.attested else observe(_NO_PAYMENT)
+    headroom = None if used is None else max(0, row.threshold - measure.trips_at_threshold - used)
+    since_ms = None
+    if row.period and measure.flow is not None:
+        rings = profile.state_of(row).tally(profile.asset, int(measure.flow)).rings
+        since_ms = rings[SPANS[row.period].bucket_ms].since_ms
+    return RowStatus(profile.asset, rule.source, row, measure, used, headroom, since_ms)
+
+
+def deferred_minor(controls: Controls, name: bytes, asset: str) -> int:
+    """Return the account's reserved and queued payments that count towards its 24-hour limit."""
+    profile = controls.profiles[name, asset]
+    return 0 if profile is None else profile.deferred_minor()

@@ -1,0 +1,178 @@
+"""Decides which accounts, receipts and state records a principal may read.
+
+`read:own` covers the accounts of the principal's participant and the receipts in which that
+participant pays or is paid. A token bound to accounts covers their records, their outgoing payments
+and their settled incoming payments.
+
+Account ids are derived from public numbers, so responses may distinguish another bank's account
+(403) from a nonexistent one (404). Payment ids can be guessed, so a response must never reveal
+whether another bank's account has used an id.
+"""
+
+from typing import Final
+
+from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
+from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState
+from tallystick.network.proofs.receipts import Cause, Receipt, Status, for_customer
+from tallystick.network.proofs.state_records import TIER_KEY, bank_of_key
+from tallystick.network.proofs.verifier import ACCOUNT_KEY
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    Attest,
+    Instruction,
+    Payment,
+    Seize,
+    Subject,
+    Transaction,
+    all_parties,
+)
+from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.node.api.ports import AccountView, Ledger
+from tallystick.server.auth.tokens import Principal, Scope
+
+_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/")
+"""State key prefixes that a token bound to accounts may read. These records determine its balances
+and limits. The records of limit rows are excluded, because they also contain the hidden rows.
+"""
+
+_CONTROL_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)
+_AWAITS_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)
+
+
+def is_bank_or_supervisor(principal: Principal, bank: int) -> bool:
+    """Return whether the principal may read a bank's confidential data."""
+    scopes = principal.scopes
+    return Scope.READ_ALL in scopes or (Scope.READ_OWN in scopes and principal.participant == bank)
+
+
+def check_bank(principal: Principal, bank: int) -> None:
+    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal is that bank or a supervisor."""
+    if not is_bank_or_supervisor(principal, bank):
+        raise Refused(RejectReason.FOREIGN_ACCOUNT)
+
+
+def check_account(principal: Principal, account: AccountId, record: AccountView | None) -> None:
+    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal has `read:all` or owns the account."""
+    if Scope.READ_ALL not in principal.scopes and not _is_own(principal, account, record):
+        raise Refused(RejectReason.FOREIGN_ACCOUNT)
+
+
+def check_ids(principal: Principal, account: AccountId, record: AccountView | None) -> None:
+    """Refuse a caller who may not read the account. Call this before reporting that one of its
+    payments was not found.
+
+    An unauthorized principal must get the same response for used and unused ids. A nonexistent
+    account has no used ids to hide.
+    """
+    if record is not None:
+        check_account(principal, account, record)
+
+
+def check_record(reader: Ledger, principal: Principal, key: bytes) -> None:
+    """Raise `Refused` unless the principal may read the named state record at `key`."""
+    if Scope.READ_ALL in principal.scopes:
+        return
+    if principal.is_customer and not key.startswith(_CUSTOMER_RECORDS):
+        raise Refused(
+            RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
+        )
+    for prefix in (ACCOUNT_KEY, TIER_KEY):
+        if key.startswith(prefix):
+            named = AccountId(key.removeprefix(prefix))
+            check_account(principal, named, reader.account(named))
+    # A payer who knew a bank's thresholds, such as that for dual approval, could stay below them.
+    if (bank := bank_of_key(key)) is not None:
+        check_bank(principal, bank)
+
+
+def check_pending(
+    reader: Ledger, principal: Principal, payer: AccountId, value: bytes | None
+) -> None:
+    """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal may read a pending record's `value`.
+
+    The payer's side may always read it. Another party may read only an authorization or a deal
+    that is still open, and cannot tell a hold for review from an unused id.
+    """
+    if Scope.READ_ALL in principal.scopes or _owns_any(reader, principal, (payer,)):
+        return
+    record = None if value is None else PENDING_RECORD.decode_own(value)
+    is_open = record is not None and record.state in _AWAITS_PARTY
+    parties = all_parties(TRANSACTION.decode(record.instruction)) if record and is_open else ()
+    if not _owns_any(reader, principal, parties):
+        raise Refused(RejectReason.FOREIGN_ACCOUNT)
+
+
+def check_receipt(
+    reader: Ledger, principal: Principal, found: Receipt, is_sender: bool = False
+) -> None:
+    """Raise `Refused` unless the principal may read everything, or owns the account of a party
+    that may see this outcome.
+    """
+    if Scope.READ_ALL in principal.scopes:
+        return
+    transaction = TRANSACTION.decode(found.transaction)
+    parties = all_parties(transaction)
+    if not _is_for_all_parties(principal, transaction, found):
+        parties = parties[:1]
+    if not _owns_any(reader, principal, parties):
+        raise Refused(RejectReason.FOREIGN_ACCOUNT)
+    # An endorsement concerns the bank's own transaction, and its approver needs to see it.
+    is_result = isinstance(transaction, Attest) and transaction.subject != Subject.ENDORSEMENT
+    if is_result and not (is_sender or may_see_attestations(principal)):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "This token may not read this transaction, because it is a service's attestation "
+            "that may concern another bank's payment. Use a token with the scope read:all, or "
+            "a token that is bound to the attesting service's account.",
+        )
+
+
+def _is_for_all_parties(principal: Principal, transaction: Transaction, found: Receipt) -> bool:
+    """Return whether parties other than the sender may see an outcome.
+
+    A hold for review or a rejection would tip off the payee. An authorization or a deal that has
+    reserved funds awaits the other parties, so they see it and how it ends.
+    """
+    outcome = found.outcome
+    if outcome.status == Status.SETTLED:
+        return not principal.is_customer or for_customer(found) is not None
+    if isinstance(transaction, Instruction):
+        was_reserved = outcome.status == Status.HELD or outcome.cause != Cause.TRANSACTION
+        awaits_party = transaction.is_authorization or transaction.counterparty is not None
+        return was_reserved and awaits_party
+    is_confidential = isinstance(transaction, Payment | Seize) or outcome.reason in _CONTROL_REASONS
+    return not (principal.is_customer or is_confidential)
+
+
+def may_see_attestations(principal: Principal) -> bool:
+    """Return whether the caller may see attestations, such as fraud scores, among an account's
+    transactions.
+
+    This requires `read:all` or a token bound to accounts. It is not enough for the caller's bank to
+    host the attesting service's account.
+    """
+    return Scope.READ_ALL in principal.scopes or principal.is_customer
+
+
+def may_see_findings(reader: Ledger, principal: Principal, found: Receipt) -> bool:
+    """Return whether the principal may see a receipt's AML findings. Only the payer's bank and the
+    supervisor may, to avoid tipping off the payee.
+    """
+    return Scope.READ_ALL in principal.scopes or (
+        not principal.is_customer and _owns_any(reader, principal, (found.outcome.account,))
+    )
+
+
+def _owns_any(reader: Ledger, principal: Principal, accounts: tuple[bytes, ...]) -> bool:
+    return any(_is_own(principal, each, reader.account(each)) for each in map(AccountId, accounts))
+
+
+def _is_own(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
+    """Return whether the account belongs to the caller. A customer owns the accounts listed in
+    their access token, and a bank owns all accounts that it hosts.
+    """
+    if principal.is_customer:
+        return account in principal.accounts
+    return record is not None and record.participant == principal.participant is not None

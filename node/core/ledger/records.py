@@ -1,0 +1,100 @@
+"""Reads the certified state's records other than accounts, and decides which stay in memory.
+
+A record that does not exist never costs a database read, because the state map, which is in memory,
+lists every key. Payments look up absent controls records so often that a filter precedes the map.
+Both are rebuilt from the database at startup, so they are correct after a restore, join or repair.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from hashlib import sha256
+from itertools import islice
+from typing import Final
+
+from tallystick.contracts.aml.measures import MEASURES
+from tallystick.network.proofs.control_records import (
+    BANK_LIMITS,
+    CONTROLS,
+    CUSTOMER,
+    NETWORK_LIMITS,
+    limit_sets_in,
+)
+from tallystick.network.proofs.hold_records import ATTESTED, WAITING
+from tallystick.network.proofs.pending_records import DEAL, DUE, PENDING
+from tallystick.network.proofs.state_map import StateMap
+from tallystick.network.proofs.state_records import TIER_KEY
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.key_filter import KeyFilter
+
+RECENT_MAX: Final = 16_384
+"""Maximum number of recently written controls records to cache."""
+RECENT_BYTES_MAX: Final = 2_048
+"""Size of the largest controls record that is cached, which bounds the cache at 32 MB."""
+
+_COUNTED: Final = CONTROLS, CUSTOMER
+_MANY: Final = WAITING, ATTESTED, PENDING, DEAL, DUE, TIER_KEY
+"""Key prefixes of records that are not cached, because they can be numerous and each is read only a
+few times.
+"""
+_WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
+
+
+class Records:
+    """Cached read access to the certified state records of one ledger."""
+
+    __slots__ = ("_controls", "_map", "_recent", "_row", "cached", "may_need_assessments")
+
+    def __init__(self, row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
+        """Create an empty cache. `row` reads a certified database row, durable or not."""
+        self._row = row
+        self._map = state_map
+        self.cached: dict[bytes, bytes] = {}
+        """The records written since startup, of the kinds whose number is bounded."""
+        self._recent: dict[bytes, bytes] = {}
+        """Recently written controls records, oldest first."""
+        self._controls = KeyFilter()
+        """The keys of all accounts' controls records."""
+        self.may_need_assessments = False
+        """Whether any limit row has needed an attestation since startup."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value stored under `key`, or None if there is none."""
+        found = self._recent.get(key) or self.cached.get(key)
+        if found is not None:
+            return found
+        if key.startswith(CONTROLS) and not self._controls.may_contain(key):
+            return None
+        return self._row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
+
+    def loaded(self, key: bytes, value: bytes) -> None:
+        """Index a record that was found in the database at startup."""
+        if key.startswith(CONTROLS):
+            self._controls.add(key)
+        self.note_rows(((key, value),))
+
+    def update(self, changed: Mapping[bytes, bytes | None]) -> None:
+        """Apply a final block's changes to the caches. None means that a record was deleted."""
+        recent = self._recent
+        for key, value in changed.items():
+            if key.startswith(_COUNTED):
+                if recent.pop(key, None) is None and key.startswith(CONTROLS):
+                    self._controls.add(key)
+                if value is not None and len(value) <= RECENT_BYTES_MAX:
+                    recent[key] = value
+            elif value is None:
+                self.cached.pop(key, None)
+            elif not key.startswith(_MANY):
+                self.cached[key] = value
+        if len(recent) > RECENT_MAX:
+            for key in list(islice(recent, len(recent) - RECENT_MAX * 7 // 8)):
+                del recent[key]
+
+    def note_rows(self, records: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Set `may_need_assessments` if one of the records has a row with an attested measure."""
+        self.may_need_assessments = self.may_need_assessments or any(
+            MEASURES[row.measure].attested
+            for key, value in records
+            if value is not None and key.startswith(_WITH_ROWS)
+            for stored in limit_sets_in(key, value)
+            for row in stored.rows
+            if row.measure in MEASURES
+        )

@@ -1,0 +1,182 @@
+"""One validator's real ledger and encrypted store, without consensus, for paired benchmarks.
+
+The protocol level, the accounts and the limit rows are written directly into the genesis state.
+The transactions carry their account's key but no valid signature, which execution never checks.
+"""
+
+import time
+from collections.abc import Sequence
+from functools import cache
+from hashlib import sha256
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from tallystick.contracts import Account, BlockResult
+from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.upgrade import records_of
+from tallystick.network.proofs.control_records import (
+    POLICY_RECORD,
+    PolicyRecord,
+    StoredLimitSet,
+    controls_key,
+    policy_key,
+)
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.ids import Epoch, NodeId, View
+from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
+from tallystick.network.wire.transactions.codec import body_id, encode
+from tallystick.network.wire.transactions.controls import LimitRow, Period
+from tallystick.network.wire.vote_signing import Phase
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.maintenance.store_factory import scratch_in
+from vectors.examples import CREATED_MS, Network, witness_of
+
+HOUR_MS: Final = 3_600_000
+NETWORK: Final = Network()
+SIX_ROWS: Final = tuple(
+    LimitRow(measure, int(period), False, 10**12, 3)
+    for measure, period in (
+        (1, Period.HOUR), (1, Period.DAY), (1, Period.MONTH), (2, Period.DAY),
+        (3, Period.DAY), (3, Period.MONTH),
+    )
+)  # fmt: skip
+"""The amount sent per hour, day and month, the payments sent per day, and the amount received per
+day and month. No payment exceeds them.
+"""
+
+_WITNESS: Final = witness_of(1, bytes(32))
+
+
+@cache
+def account_ids(count: int) -> Sequence[bytes]:
+    return [NETWORK.account(2, 1 + at) for at in range(count)]
+
+
+def body_of(
+    kind: type[Transaction], payer: bytes, id_: bytes, now_ms: int, **own: Any
+) -> CheckedBody:
+    """Return a transaction as admission would pass it to the ledger."""
+    transaction = kind(
+        chain=NETWORK.chain, lane=0, account=payer, id=id_, valid_until_ms=now_ms + 30_000,
+        payload_root=bytes(32), witnesses=(_WITNESS,), **own,
+    )  # type: ignore[arg-type, call-arg]  # the fields depend on the kind  # fmt: skip
+    raw = encode(transaction)
+    return CheckedBody(
+        raw, transaction, body_id(raw), NETWORK.digester.digest(transaction), payer + id_
+    )
+
+
+def transfers(draw: Random, names: Sequence[bytes], count: int, now_ms: int) -> list[CheckedBody]:
+    """Return transfers between uniformly drawn accounts."""
+    return [
+        body_of(
+            Transfer,
+            payer,
+            draw.randbytes(32),
+            now_ms,
+            creditor=payee,
+            asset="USD",
+            amount_minor=draw.randint(1, 500),
+        )
+        for payer, payee in (draw.sample(names, 2) for _ in range(count))
+    ]
+
+
+class BenchLedger:
+    """A ledger with funded accounts, to which a benchmark appends final blocks."""
+
+    def __init__(
+        self, folder: Path, level: int, accounts: int, rows: tuple[LimitRow, ...] = ()
+    ) -> None:
+        self.store = scratch_in(folder)
+        self.ledger = Ledger(NETWORK.genesis, self.store)
+        self.names = account_ids(accounts)
+        members = present(self.ledger.state.record(MEMBERS_KEY), "the validator set is missing")
+        records: dict[bytes, bytes | None] = {
+            **records_of(LEVELS[level], MEMBERSHIP.decode(members))
+        }
+        if rows:
+            stored = StoredLimitSet(rows, 0, CREATED_MS, b"", b"")  # type: ignore[arg-type]  # height 0
+            records[policy_key(None, "USD")] = POLICY_RECORD.encode(PolicyRecord(1, (stored,) * 4))
+        funds, keys = (("USD", 10**9),), (_WITNESS.key,)
+        opened = {
+            name: Account(2, 1 + at, 0, 1, keys, funds, seed=sha256(name).digest()[:16])
+            for at, name in enumerate(self.names)
+        }
+        self.ledger.state.begin(BlockResult(opened, records, [], [], {}, [], {}))
+        self.store.write([self.ledger.rows.drain()])
+
+    def append(self, bodies: Sequence[CheckedBody], now_ms: int) -> tuple[float, BlockResult]:
+        """Validate, execute, finalize and store a block. Return the CPU seconds of this thread,
+        and the block's result.
+        """
+        ledger, began_s = self.ledger, time.thread_time()
+        if (fault := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
+            raise SystemExit(f"the benchmark built an invalid block: {fault.code}")
+        layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
+        place = Epoch(0), View(0), layer.header.height, layer.link, ledger.link
+        ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, ()))
+        self.store.write([ledger.rows.drain()])
+        return time.thread_time() - began_s, layer.changes
+
+    def authorize(self, count: int, now_ms: int) -> None:
+        """Open `count` authorizations, spread evenly over the accounts, that expire in an hour."""
+        draw, names = Random(2), self.names
+        for first in range(0, count, 500):
+            bodies = []
+            for at in range(first, min(count, first + 500)):
+                payer, payee = names[at % len(names)], names[(at + 1) % len(names)]
+                own = {"legs": (Leg(payer, payee, "USD", 1),), "capturer": payee}  # type: ignore[arg-type]  # ids
+                bodies.append(
+                    body_of(
+                        Instruction,
+                        payer,
+                        draw.randbytes(32),
+                        now_ms,
+                        settle_by_ms=now_ms + HOUR_MS,
+                        **own,
+                    )
+                )
+            self.append(bodies, now_ms)
+
+    def open_count(self) -> int:
+        """Return the number of pending payments."""
+        accounts = (present(self.ledger.account(name), "no such account") for name in self.names)
+        return sum(each.began - each.ended for each in accounts)
+
+    def state_bytes(self, name: bytes) -> int:
+        """Return the size of an account's record and controls record together."""
+        account = present(self.ledger.account(name), "no such account")
+        controls = self.ledger.state.record(controls_key(name, account.seed))
+        return len(account.encode()) + len(controls or b"")
+
+
+def state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
+    """Return the bytes of state, after each of `days`, of an account that sends and receives a
+    payment every hour under `SIX_ROWS`.
+    """
+    bench, sizes = BenchLedger(folder, max(LEVELS), 2, SIX_ROWS), {}
+    one, other = bench.names
+    try:
+        for hour in range(1, 24 * max(days) + 1):
+            now_ms, id_ = CREATED_MS + hour * HOUR_MS, hour.to_bytes(32, "big")
+            bodies = [
+                body_of(Transfer, payer, id_, now_ms, creditor=payee, asset="USD", amount_minor=100)
+                for payer, payee in ((one, other), (other, one))
+            ]
+            if any(bench.append(bodies, now_ms)[1].reasons):
+                raise SystemExit("a payment did not settle")
+            if hour / 24 in days:
+                sizes[hour // 24] = bench.state_bytes(one)
+    finally:
+        bench.store.close()
+    return sizes
+
+
+def describe_growth(sizes: dict[int, int]) -> str:
+    listed = ", ".join(f"{size} bytes after day {day}" for day, size in sizes.items())
+    return f"State of an account that pays hourly under six windowed rows: {listed}"

@@ -1,0 +1,78 @@
+"""Tests that the node requests an assessment for every payment whose limit rows need one."""
+
+import msgspec
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from msgspec.structs import replace
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.score_request import PATH, Question
+from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Payment, Subject, Transfer
+from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tallystick.node.api import assessment_rules
+from tallystick.node.api.assessment_rules import ScoredPayments
+from tallystick.node.api.dependencies import Network
+from tallystick.node.api.fraud_client import BATCH_MAX, ScoredSubmitter
+from tallystick.node.core.events import Wait
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.storage.memory_store import MemoryStore
+from tests.unit.node.api.test_fraud_client import SCORE, Node
+from tests.unit.node.core.controlled import SHOP, Controlled
+from tests.unit.node.core.waiting import BANK, KEY
+from tests.unit.node.maintenance.stage import stored
+
+SCREENING = LimitRow(7, 0, False, 0, 3, if_missing=3, wait_ms=2_000)
+SCORING = LimitRow(6, 0, False, 7_000, 2, wait_ms=30)
+
+
+def rules_of(lab: Controlled) -> ScoredPayments:
+    return ScoredPayments(lambda: lab.reader, Network(lab.genesis).digest)
+
+
+def transfer(lab: Controlled, asset: str = "USD") -> bytes:
+    fields = {"account": lab.customer, "creditor": lab.root(SHOP), "amount_minor": 1}
+    return lab.signed(BANK, Transfer, KEY, asset=asset, **fields)
+
+
+def test_every_kind_waits_for_the_longest_of_its_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    lab = Controlled()
+    fields = {"account": lab.customer, "creditor": lab.root(SHOP), "asset": "USD", "priority": 0}
+    payment = lab.signed(BANK, Payment, KEY, amount_minor=1, request=ZERO, **fields)
+    kinds, rules = [transfer(lab), payment, lab.instruction()], rules_of(lab)
+    lab.set_rows(LimitRow(1, 2, False, 500, 3))
+    with monkeypatch.context() as patched:  # without an attested row, nothing is decoded
+        patched.delattr(assessment_rules, "_payments_in")
+        assert rules.wanted(kinds, BANK) == {}
+    lab.set_rows(SCORING)
+    assert rules.wanted([*kinds, transfer(lab, "EUR")], BANK) == dict.fromkeys(kinds, 30)
+    assert Ledger(lab.genesis, MemoryStore(stored(lab))).state.records.may_need_assessments
+    lab.set_policy((LimitSet("USD", 2, NO_ACCOUNT, (SCREENING,), ZERO),))
+    assert rules.wanted(kinds, BANK) == dict.fromkeys(kinds, 2_000)
+    assert rules.wanted(kinds, SHOP) == {}
+
+
+async def test_a_large_submission_is_assessed_in_parts_by_an_authorized_service() -> None:
+    lab, node, app = Controlled(), Node(), web.Application()
+    lab.set_rows(SCREENING)
+    said = encode(replace(SCORE, account=lab.root(BANK), subject=int(Subject.ASSESSMENT)))
+    asked = []
+
+    async def assess(request: web.Request) -> web.Response:
+        question = msgspec.msgpack.decode(await request.read(), type=Question)
+        asked.append((question.assess, len(question.payments)))
+        return web.Response(body=msgspec.msgpack.encode([said] * len(question.payments)))
+
+    app.router.add_post(PATH, assess)
+    bodies = [transfer(lab) for _ in range(BATCH_MAX + 1)]
+    async with TestServer(app) as server:
+        url = str(server.make_url("/"))
+        submitter = ScoredSubmitter(node, url, rules_of(lab), lambda: 0, node.registry)
+        await submitter.submit(bodies[:1], Wait.FINAL, BANK, 1.0)
+        assert node.given == [(bodies[:1], BANK)]  # the service has no role yet
+        lab.set_policy(roles=(NewRole("attester", lab.root(BANK), 0, ZERO),))
+        await submitter.submit(bodies, Wait.FINAL, BANK, 1.0)
+        await submitter.close()
+    assert asked[1:] == [(True, BATCH_MAX), (True, 1)]
+    assert node.given[1:] == [([said] * len(bodies), None), (bodies, BANK)]

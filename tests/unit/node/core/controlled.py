@@ -1,0 +1,78 @@
+"""A test network at protocol level 5, with helpers for controls and instructions."""
+
+from typing import Any
+
+from tallystick.network.proofs.control_records import (
+    CONTROLS_RECORD,
+    controls_key,
+    set_digest,
+)
+from tallystick.network.proofs.receipts import Outcome
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import (
+    ChangePolicy,
+    Instruction,
+    Leg,
+    NewRole,
+    Resolve,
+    Restrict,
+    Transaction,
+)
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tests.unit.node.core.waiting import BANK, KEY, SHORT, Waiting
+
+SHOP = 2
+"""The bank whose root account is the payee and the capturer."""
+
+
+class Controlled(Waiting):
+    """A `Waiting` network upgraded to protocol level 5."""
+
+    def __init__(self) -> None:
+        super().__init__(parameters=SHORT)
+        for level in (4, 5):
+            self.done(self.raises(level=level, valid_for_ms=self.valid_for_ms))
+
+    @property
+    def reader(self) -> LedgerReader:
+        return LedgerReader(self.core(0).ledger)
+
+    def signed(self, bank: int, kind: type[Transaction], key: int, **fields: Any) -> bytes:
+        common = self._common(bank) | {"valid_until_ms": self.now_ms + self.valid_for_ms}
+        return self.sign(kind(**(common | fields)), key)  # type: ignore[arg-type]
+
+    def instruction(self, amount_minor: int = 100, **fields: Any) -> bytes:
+        """Return an instruction in which the customer pays the shop, valid for a day."""
+        legs = (Leg(self.customer, self.root(SHOP), "USD", amount_minor),)
+        own = {"account": self.customer, "legs": legs, "settle_by_ms": self.now_ms + 86_400_000}
+        return self.signed(BANK, Instruction, KEY, **(own | fields))
+
+    def authorization(self, **fields: Any) -> bytes:
+        return self.instruction(capturer=self.root(SHOP), **fields)
+
+    def capture(self, id_: bytes, digest: bytes, amount_minor: int) -> bytes:
+        return self.signed(
+            SHOP, Resolve, SHOP, payer=self.customer, payment_id=id_, payment=digest,
+            action=int(ResolveAction.CAPTURE), asset="USD", amount_minor=amount_minor,
+        )  # fmt: skip
+
+    def outcome(self, raw: bytes) -> Outcome:
+        answer = self.done(raw)
+        return self.outcomes(answer.height)[answer.index]
+
+    def set_policy(self, sets: tuple[LimitSet, ...] = (), roles: tuple[NewRole, ...] = ()) -> None:
+        fields = {"limits": (), "tiers": (), "assets": (), "roles": roles, "limit_sets": sets}
+        assert self.ordered(BANK, ChangePolicy, BANK, for_bank=True, **fields).reason == 0
+
+    def set_rows(self, *rows: LimitRow) -> None:
+        """Replace the customer's own rows in USD."""
+        value = self.reader.record(controls_key(self.customer, bytes(16)))
+        before = dict(CONTROLS_RECORD.decode(value).limits).get("USD") if value else None
+        self.set_policy((LimitSet("USD", 0, self.customer, rows, set_digest(before)),))
+
+    def restrict(self, flags: int) -> None:
+        fields = {"whole_customer": False, "by_authority": False, "reference": ZERO, "lift": 0}
+        made = self.ordered(BANK, Restrict, BANK, holder=self.customer, add=int(flags), **fields)
+        assert made.reason == 0

@@ -1,0 +1,39 @@
+"""Tests the cache of state records: absent records cost no read, and memory stays bounded."""
+
+from hashlib import sha256
+
+import pytest
+
+from tallystick.network.proofs.state_map import StateMap
+from tallystick.node.core.ledger import records as module
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.records import Records
+
+PREFIXES = b"controls/", b"customer/", b"pending/", b"deal/", b"due/"
+
+
+@pytest.mark.parametrize("count", [0, 3, 400])
+def test_only_existing_records_are_read_and_few_stay_in_memory(
+    count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "RECENT_MAX", 16)
+    values = {prefix + b"%d" % at: b"v%d" % at for prefix in PREFIXES for at in range(count)}
+    reads, state_map = [], StateMap()
+    state_map.load((sha256(key).digest(), bytes(32)) for key in values)
+
+    def row(key: bytes) -> bytes:
+        reads.append(key)
+        return values[key.removeprefix(schema.RECORD)]
+
+    records = Records(row, state_map)
+    records.update(values)
+    for prefix in (*PREFIXES, b"limits/", b"bank-limits/"):
+        assert all(records.get(prefix + b"x%d" % at) is None for at in range(100))
+    assert reads == []
+    assert {key: records.get(key) for key in values} == values
+    assert len(values) - len(reads) <= 16
+
+    gone = dict.fromkeys(values)
+    state_map.commit(state_map.layer(None, {sha256(key).digest(): None for key in gone}))
+    records.update(gone)
+    assert not any(map(records.get, values))
