@@ -178,6 +178,9 @@ class BlockingWallet:
     limits = _blocking(Wallet.limits)
 
     # Restrictions and customers
+    controls = _blocking(Wallet.controls)
+    review_change = _blocking(Wallet.review_change)
+    check_endorsement = _blocking(Wallet.check_endorsement)
     restrict = _blocking(Wallet.restrict)
     lift = _blocking(Wallet.lift)
     link_customer = _blocking(Wallet.link_customer)

@@ -292,6 +292,24 @@ HINTS = {
     RejectReason.UNKNOWN_CREDITOR: _AN_ACCOUNT,
     RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` shows the payment that used this id. A different "
     "payment needs a new id.",
+    RejectReason.DECLINED: "The id is used up. A payment that needs manual review can be sent "
+    "again with --may-wait and a new id. If it is still declined, contact your bank.",
+    RejectReason.LIMIT_EXCEEDED: "`tallystick account limits` shows what can still be sent. The "
+    "id is used up, so send a smaller or later payment with a new id.",
+    RejectReason.ENDORSEMENT_MISSING: "Write the transaction with --approvals FILE. The limit "
+    "author or cosigner then runs `tallystick approval endorse FILE` before it is sent.",
+    RejectReason.ALREADY_LINKED: "No account was linked. Check the customer number and key. "
+    "`tallystick controls show ACCOUNT` shows an account's customer.",
+    RejectReason.NO_CUSTOMER: "Link the account with `tallystick controls link`, or omit "
+    "--customer.",
+    RejectReason.NO_RESTRICTION: "`tallystick controls show ACCOUNT` lists the restrictions. Pass "
+    "the same --customer, --reference or --order. Only the freeze authority can lift an order.",
+    RejectReason.TOO_MANY_RESTRICTIONS: "Lift a restriction that is no longer needed. A bank can "
+    "always restrict without --reference.",
+    RejectReason.NOT_A_BLOCKED_ACCOUNT: "Open an account for seized funds, and run `tallystick "
+    "controls stop-debits` on it.",
+    RejectReason.UNDER_ORDER: "`tallystick controls show ACCOUNT` lists the orders. Contact the "
+    "freeze authority.",
     RejectReason.UNKNOWN_ASSET: "See `assets` in the genesis file.",
     RejectReason.BAD_FIELD: "Correct the field and try again. Nothing was sent.",
 }

@@ -15,7 +15,8 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, Seize, Subject, Transaction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
+from tallystick.wallet._api.control_queries import ControlQueriesMixin
+from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.core import control_builder, hold_builder
 from tallystick.wallet.core.control_builder import ALL_FLAGS, hash_from
@@ -27,7 +28,7 @@ Hash = bytes | str
 """32 bytes or 64 hex digits."""
 
 
-class ControlsMixin(GovernanceMixin):
+class ControlsMixin(ControlQueriesMixin):
     """The `Wallet` methods that a bank's reviewers and the freeze authority use."""
 
     async def restrict(
@@ -237,6 +238,7 @@ class ControlsMixin(GovernanceMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
+        await self.check_endorsement(planned)
         return await self._sign_and_send(planned, True, "final", timeout_s)
 
     async def endorse(

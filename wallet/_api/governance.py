@@ -4,13 +4,15 @@ This module fetches the proven state that a change is based on. `core.change_fil
 files, and `core.change_plan` builds the transaction.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
+from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, StoredLimitSet
 from tallystick.network.proofs.governance_records import (
     ASSETS,
+    LIMIT_AUTHOR,
     ROLE,
     ROLES,
     TIER,
@@ -24,23 +26,44 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_code
-from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Change,
+    ChangePolicy,
+    Seize,
+    Transaction,
+)
 from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
-from tallystick.wallet.core import account_record, tx_builder
+from tallystick.wallet.core import account_record, control_builder, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
-from tallystick.wallet.core.change_description import GovernanceState, Names, describe_change
+from tallystick.wallet.core.change_description import (
+    GovernanceState,
+    Names,
+    SetKey,
+    describe_change,
+)
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, entries_of, read_entries
-from tallystick.wallet.core.change_plan import ChangePlanner, sender_of
-from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.change_plan import (
+    LEVEL_4_ROLES,
+    SCORE_FIELDS,
+    ChangePlanner,
+    needs_level_4,
+    sender_of,
+)
+from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import Readiness
-from tallystick.wallet.errors import Denied, NotSent, WalletError
+from tallystick.wallet.errors import Denied, NotFound, NotSent, WalletError
+from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.transport.network_file import NetworkFile, read_bounded
 from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
+
+CONTROLS_LEVEL: Final = 4
+"""The protocol level that adds limit rows."""
 
 ChangeSource = Path | str | Mapping[str, Any]
 """The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
@@ -52,7 +75,8 @@ ChangeSource = Path | str | Mapping[str, Any]
 class PlannedChange:
     """An unsigned governance change with a human-readable description of its effects."""
 
-    transaction: Change
+    transaction: Change | ChangePolicy
+    """A `ChangePolicy` only from protocol level 4. It has all fields of a `Change`."""
     sentences: tuple[str, ...]
 
     __repr__ = readable
@@ -105,6 +129,8 @@ class GovernanceMixin(SubmissionMixin):
             wanted = ChangePlanner(genesis, self.terms, entries).accounts()
         await self._check_level()
         await self.learn_assets()
+        if await self._writes_rows(entries):
+            return await self._plan_policy(entries, wanted, id_from(id), milliseconds(valid_for_s))
         now = await self._present(wanted)
         with refusing():
             parts = ChangePlanner(genesis, self.terms, entries).parts(now)
@@ -152,7 +178,8 @@ class GovernanceMixin(SubmissionMixin):
 
         Raises:
             BadFile: The change file cannot be read.
-            NotSent: An argument is invalid. Nothing was sent.
+            NotSent: An argument is invalid, or the limit author has not endorsed the change (see
+                `endorse`). Nothing was sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
             Denied: The token is invalid or does not permit the transaction.
@@ -161,7 +188,35 @@ class GovernanceMixin(SubmissionMixin):
         planned = what
         if not isinstance(planned, PlannedChange):
             planned = await self.plan_change(planned, id=id, valid_for_s=valid_for_s)
+        await self.check_endorsement(planned.transaction)
         return await self._sign_and_send(planned.transaction, id is not None, wait, timeout_s)
+
+    async def check_endorsement(self, transaction: Transaction) -> None:
+        """Check that a change or seizure has the endorsement that the ledger will require.
+
+        A rejection with ENDORSEMENT_MISSING would use up the transaction's id, so `change` and
+        `seize` call this first. If the token may not read the endorser's transactions, the check
+        is left to the ledger.
+
+        Args:
+            transaction: The transaction. A seizure with two signatures needs no endorsement.
+
+        Raises:
+            NotSent: The endorsement is missing. The id is still unused.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        self._check_open()
+        try:
+            endorser = await self._endorser(transaction)
+            if endorser is None or await self._has_endorsed(endorser, transaction):
+                return
+        except Denied:
+            return
+        if await self._earlier.outcome(transaction) is None:  # otherwise, this is a repeated call
+            who = "a cosigner" if endorser == NO_ACCOUNT else f"account {endorser.hex()}"
+            detail = f"{who} must endorse this transaction first; nothing was sent"
+            raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
 
     async def raise_level(
         self,
@@ -253,11 +308,114 @@ class GovernanceMixin(SubmissionMixin):
         if members[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
 
-    async def _present(self, accounts: set[AccountId]) -> GovernanceState:
+    async def _endorser(self, transaction: Transaction) -> bytes | None:
+        """Return the account that must endorse a transaction, or None if none is required."""
+        if isinstance(transaction, Seize):
+            return None if len(transaction.witnesses) >= 2 else transaction.cosigner
+        if not isinstance(transaction, Change | ChangePolicy):
+            return None
+        policy = transaction if isinstance(transaction, ChangePolicy) else None
+        if not (transaction.limits or transaction.tiers or (policy and policy.limit_sets)):
+            return None
+        owner = "role"
+        if policy is not None and policy.for_bank:
+            owner = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
+        role = await self._value(f"{owner}/{LIMIT_AUTHOR}", ROLE)
+        return None if role is None or role.holder == NO_ACCOUNT else role.holder
+
+    async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:
+        if endorser == NO_ACCOUNT:
+            return False
+        digest = PaymentId(self.digester.digest(transaction))
+        try:
+            return isinstance(await self.reader.resolve(AccountId(endorser), digest, None), Settled)
+        except NotFound:
+            return False
+
+    async def _writes_rows(self, entries: Sequence[Entry]) -> bool:
+        """Return whether a change file is planned as a `ChangePolicy`. Raise `NotSent` if the file
+        requires that, but the protocol level is too low.
+        """
+        newer = next(filter(needs_level_4, entries), None)
+        if newer is None and not any(SCORE_FIELDS & each.values.keys() for each in entries):
+            return False
+        level = (await self.level()).level
+        if newer is not None and level < CONTROLS_LEVEL:
+            line = f"line {newer.lines['']}: " if newer.lines else ""
+            raise NotSent(
+                RejectReason.NOT_AT_THIS_LEVEL,
+                f"{line}this [[{newer.table}]] requires protocol level {CONTROLS_LEVEL}, but the "
+                f"network is at level {level}",
+            )
+        return level >= CONTROLS_LEVEL
+
+    async def _plan_policy(
+        self,
+        entries: Sequence[Entry],
+        accounts: set[AccountId],
+        id_: PaymentId,
+        valid_for_ms: int | None,
+    ) -> PlannedChange:
+        # Imported here, because loading the measure registry would slow down every command.
+        from tallystick.wallet.core.rule_plan import RulePlanner
+
+        genesis = self.network.genesis
+        with refusing():
+            planner = RulePlanner(genesis, self.terms, entries)
+            for_bank, keys = planner.for_bank, planner.set_keys()
+        bank = (await self.balance()).participant if for_bank else None
+        now = await self._policy_state(accounts, bank, keys)
+        with refusing():
+            parts, sets = planner.parts(now), planner.limit_sets(now)
+            if for_bank:
+                parts, sender = replace(parts, roles=planner.bank_roles(now)), self.account
+            else:
+                sender = sender_of(parts, genesis, now, self.own_account, sets)
+            planned = control_builder.change_policy(
+                self.terms,
+                parts,
+                sets,
+                for_bank=for_bank,
+                account=sender,
+                id=id_,
+                now_ms=self._time_ms(),
+                valid_for_ms=valid_for_ms,
+            )
+        return PlannedChange(planned, (*describe_change(planned, self.terms, Names(genesis), now),))
+
+    async def _policy_state(
+        self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
+    ) -> GovernanceState:
+        """Fetch the state with the roles and limit sets of a bank, or of the network for None."""
+        if bank is None:
+            now, owner = await self._present(accounts, "role", (*ROLES, *LEVEL_4_ROLES)), "limits"
+        else:
+            now = await self._present(accounts, f"bank-role/{bank}", control_builder.BANK_ROLES)
+            owner = f"bank-limits/{bank}"
+        policies = {
+            asset: await self._value(f"{owner}/{asset}", POLICY_RECORD) or NO_POLICY
+            for asset in {key[0] for key in keys}
+        }
+        sets: dict[SetKey, StoredLimitSet | None] = {}
+        for asset, tier, holder in keys:
+            if holder == NO_ACCOUNT:
+                sets[asset, tier, holder] = policies[asset].tiers[tier]
+                continue
+            try:
+                found = await read_controls(self.reader, self.checker, AccountId(holder))
+            except (NotFound, Denied):
+                detail = f"account {holder.hex()} is not an account that your bank's token can read"
+                raise NotSent(RejectReason.UNKNOWN_HOLDER, detail) from None
+            sets[asset, tier, holder] = dict(found.own.limits).get(asset)
+        return replace(now, limit_sets=sets)
+
+    async def _present(
+        self, accounts: set[AccountId], owner: str = "role", names: Sequence[str] = ROLES
+    ) -> GovernanceState:
         rules = await self.record("rules")
         roles: dict[str, RoleRecord] = {}
-        for name in ROLES:
-            role = await self._value(f"role/{name}", ROLE)
+        for name in names:
+            role = await self._value(f"{owner}/{name}", ROLE)
             if role is not None:
                 roles[name] = role
         holders: dict[bytes, AccountRecord | None] = {}

@@ -24,7 +24,7 @@ from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.core import hold_builder as waiting
-from tallystick.wallet.core.account_limits import Limits, limits_of
+from tallystick.wallet.core.account_limits import Limits, limits_of, with_rules
 from tallystick.wallet.core.outcomes import (
     Accepted,
     FinalOutcome,
@@ -38,6 +38,7 @@ from tallystick.wallet.core.outcomes import (
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.history.held_payments import CaseAnswer, Usual, WaitingPayment, activity_of
+from tallystick.wallet.reads.controls import read_usage
 from tallystick.wallet.submission.retry import Wait
 
 Waiting: TypeAlias = WaitingPayment | Interim | Reference | TxDigest | bytes | str
@@ -394,7 +395,8 @@ class HoldsMixin(GovernanceMixin):
             account: The account to query. Defaults to the wallet's account.
 
         Returns:
-            The limits, computed from proven state records as of `Limits.height`.
+            The limits, computed from proven state records as of `Limits.height`. The limit rows of
+            protocol level 4 (`Limits.rules`) are reported by one node, without proof.
 
         Raises:
             NotSent: `account` is malformed.
@@ -407,7 +409,8 @@ class HoldsMixin(GovernanceMixin):
         record = await self.record(f"account/{name.hex()}")
         rules = await self.record("rules")
         await self.learn_assets()
-        return limits_of(name, record, rules, self.terms)
+        found = limits_of(name, record, rules, self.terms)
+        return with_rules(found, await read_usage(self.reader, self.terms, name), self.terms)
 
     # Earlier names, kept for compatibility
     end_of = wait_for_outcome

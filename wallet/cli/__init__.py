@@ -26,6 +26,7 @@ from tallystick.wallet.cli import (
     accounts,
     approvals,
     checkpoints,
+    controls,
     evidence,
     governance,
     history,
@@ -54,6 +55,7 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(evidence.app, name="evidence")
     app.add_typer(checkpoints.app, name="checkpoint")
     app.add_typer(holds.app, name="waiting")
+    app.add_typer(controls.app, name="controls")
     app.add_typer(iso.app, name="iso")
     app.add_typer(payees.app, name="payees")
     app.command("pay")(pay.pay)

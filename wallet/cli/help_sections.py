@@ -9,7 +9,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Payers and apps": (
         "pay", "request", "request-status", "refund", "watch", "account", "payees", "keys", "approval",
     ),
-    "Compliance": ("waiting", "rules", "fraud", "cases", "people"),
+    "Compliance": ("waiting", "controls", "rules", "fraud", "cases", "people"),
     "Governance": ("change", "issue", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.wallet.argument_checks import refusing
+from tallystick.wallet.cli.control_output import FIRST_CONTROL_RULE, control_findings, control_line
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Holder, Json
 from tallystick.wallet.cli.outcome_output import (
@@ -20,13 +21,13 @@ from tallystick.wallet.cli.outcome_output import (
     score_document,
     score_line,
 )
-from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs
+from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs, show_table
 from tallystick.wallet.cli.submission import Sending
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.account_limits import Limits
+    from tallystick.wallet.core.account_limits import Limits, RuleUsage
     from tallystick.wallet.core.outcomes import Outcome, Reference
     from tallystick.wallet.core.tx_builder import Terms
     from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
@@ -42,6 +43,8 @@ NOT_KNOWN: Final = (
     "The decision was recorded, but the payment's outcome is not known yet. Run `tallystick "
     "waiting list` to see whether it is still held."
 )
+
+RULE_COLUMNS: Final = ("asset", "rule", "limit", "used", "left", "action", "counted since")
 
 Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by `waiting list`.")]
 
@@ -60,7 +63,7 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     with reporting_errors(json):
         found, terms = holder.run(call, key=not holder.account)
         if json:
-            show_json({"waiting": [_document(each) for each in found]})
+            show_json({"waiting": [_document(each, terms) for each in found]})
             return
         if not found:
             typer.echo("no held payments")
@@ -106,7 +109,7 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 @app.command()
 @grouped
 def cancel(payment: Digest, *, sender: Sending) -> None:
-    """Cancel one of your own held payments."""
+    """Cancel one of your own held payments, or free the funds of one that is overdue."""
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.cancel(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -152,7 +155,8 @@ def appoint(
 def limits(*, holder: Holder, json: Json = False) -> None:
     """Show how much an account can still send, and which limit applies.
 
-    The data is verified against the genesis file.
+    The data is verified against the genesis file, except for the table of rules, which one node
+    reports. A customer's token gets only the rules that are visible to customers.
     """
 
     async def call(wallet: "Wallet") -> "Limits":
@@ -174,6 +178,8 @@ def limits(*, holder: Holder, json: Json = False) -> None:
                     "held for review up to": each.asks_up_to,
                 }
             )
+        if found.rules:
+            show_table(RULE_COLUMNS, [_rule_cells(each) for each in found.rules])
         typer.echo(f"as of block {found.height}, {moment(found.time_ms)}; tier {found.tier}")
 
 
@@ -232,8 +238,9 @@ def _amounts(given: list[str]) -> Mapping[str, str]:
     return amounts
 
 
-def _document(case: "WaitingPayment") -> dict[str, Any]:
+def _document(case: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
     payment, usual = case.payment, case.usual
+    asset = "" if payment is None else payment.asset
     return {
         "digest": case.digest.hex(),
         "payer": None if payment is None else payment.payer.hex(),
@@ -246,7 +253,12 @@ def _document(case: "WaitingPayment") -> dict[str, Any]:
         "until_ms": case.until_ms,
         "let_go_by": [account.hex() for account in case.let_go_by],
         "findings": [
-            *({"rule": each.rule, "decision": each.decision} for each in case.outcome.findings),
+            *(
+                {"rule": each.rule, "decision": each.decision}
+                for each in case.outcome.findings
+                if int(each.rule[1:]) < FIRST_CONTROL_RULE
+            ),
+            *control_findings(case.outcome.receipt, terms, asset),
             *filter(None, [score_document(case.outcome.receipt)]),
         ],
         "usual": None
@@ -258,12 +270,12 @@ def _document(case: "WaitingPayment") -> dict[str, Any]:
             "typical": str(usual.typical),
             "to_this_payee": usual.to_this_payee,
         },
-        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+        "since_held": None if case.since_held is None else list(map(_json_fields, case.since_held)),
     }
 
 
-def _activity(sent: "PayerActivity") -> dict[str, Any]:
-    fields = asdict(sent).items()
+def _json_fields(record: "PayerActivity | RuleUsage") -> dict[str, Any]:
+    fields = asdict(record).items()
     return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
 
 
@@ -300,8 +312,11 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
     asset = "" if payment is None else payment.asset
     for each in case.outcome.findings:
         # the headroom of an ALLOW finding assumes that this payment settles
-        if each.decision != "ALLOW":
+        if each.decision != "ALLOW" and int(each.rule[1:]) < FIRST_CONTROL_RULE:
             typer.echo(finding_line(finding_document(each, terms, asset), asset))
+    for control in control_findings(case.outcome.receipt, terms, asset):
+        if control["decision"] != "ALLOW":
+            typer.echo(control_line(control))
     if found := score_document(case.outcome.receipt):
         typer.echo(score_line(found))
 
@@ -312,6 +327,14 @@ def _usually(case: "WaitingPayment") -> str:
         return "nothing sent in the 30 days before this payment"
     many = f"{usual.payments} payments in {usual.days} days, typically {usual.typical}"
     return f"{many}, at most {usual.largest}; {usual.to_this_payee} to this payee"
+
+
+def _rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
+    limit = f"{rule.threshold:,}{' %' * (rule.unit == '%')}"
+    used, left = ("" if each is None else f"{each:,}" for each in (rule.used, rule.headroom))
+    action = rule.action if rule.visible else f"{rule.action} (confidential)"
+    since = "" if rule.counted_since_ms is None else moment(rule.counted_since_ms)
+    return rule.asset, rule.subject, limit, used, left, action, since
 
 
 def _limits_document(found: "Limits") -> dict[str, Any]:
@@ -336,4 +359,5 @@ def _limits_document(found: "Limits") -> dict[str, Any]:
             }
             for code, each in found.assets.items()
         },
+        "rules": [_json_fields(each) for each in found.rules],
     }

@@ -9,8 +9,23 @@ from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.network.wire.transactions import Change, Decide, MovesMoney, Ruling
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangePolicy,
+    Decide,
+    LinkCustomer,
+    MovesMoney,
+    Restrict,
+    Ruling,
+    Seize,
+)
 from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.cli.control_output import (
+    FIRST_CONTROL_RULE,
+    control_findings,
+    control_line,
+    describe_control,
+)
 from tallystick.wallet.cli.output import (
     DONE,
     NO,
@@ -80,6 +95,8 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
             ]
             if found := score_document(outcome.receipt):
                 document["fraud_score"] = found
+            if controls := control_findings(outcome.receipt, terms, asset):
+                document["controls"] = controls
         case Accepted():
             document["holders"] = list(outcome.holders)
         case Received():
@@ -101,8 +118,18 @@ def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
         return {"unknown_kind": kind}
     signed = decode(raw)
     document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
-    if isinstance(signed, Change):
-        said = list(describe_change(signed, terms, Names(None)))
+    if isinstance(signed, Change | ChangePolicy | LinkCustomer | Restrict | Seize):
+        if isinstance(signed, Change | ChangePolicy):
+            said = list(describe_change(signed, terms, Names(None)))
+        else:
+            said = describe_control(signed, terms)
+        if isinstance(signed, Seize):
+            document |= {
+                "debtor": signed.holder.hex(),
+                "creditor": signed.creditor.hex(),
+                "amount": terms.text(signed.amount_minor, signed.asset),
+                "asset": signed.asset,
+            }
         return document | {
             "changes": said,
             "signed_by": [each.key.hex() for each in signed.witnesses],
@@ -228,7 +255,10 @@ def show_details(document: dict[str, Any]) -> None:
     for sentence in document.get("changes", ()):
         typer.echo(escape_controls(sentence))
     for finding in document.get("findings", ()):
-        typer.echo(finding_line(finding, asset))
+        if int(finding["rule"][1:]) < FIRST_CONTROL_RULE:
+            typer.echo(finding_line(finding, asset))
+    for finding in document.get("controls", ()):
+        typer.echo(control_line(finding))
     if "fraud_score" in document:
         typer.echo(score_line(document["fraud_score"]))
 

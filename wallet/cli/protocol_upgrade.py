@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.wallet.cli.control_reports import closing_change_file
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Json, Reader
 from tallystick.wallet.cli.outcome_output import exit_of, outcome_document, show_outcome
@@ -172,6 +173,7 @@ async def _upgrade(
     wallet: "Wallet", level: int, given: "Sequence[ReadyAnswer]", id_: str, timeout_s: float | None
 ) -> "Outcome":
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
+    from tallystick.wallet._api.governance import CONTROLS_LEVEL
     from tallystick.wallet.core.outcomes import is_final
 
     found = await wallet.ready(level, given)
@@ -185,7 +187,18 @@ async def _upgrade(
         raise
     if is_final(outcome):
         kept.drop()
+    if outcome and level == CONTROLS_LEVEL:
+        await _report_avoidable_rules(wallet)
     return outcome
+
+
+async def _report_avoidable_rules(wallet: "Wallet") -> None:
+    """Print the change file that closes the gaps of older rules, if there are any."""
+    try:
+        text = await closing_change_file(wallet)
+    except WalletError:  # The upgrade has settled, so this must not fail the command.
+        text = "Run `tallystick controls gaps` to list the rules that a plain transfer avoids.\n"
+    typer.echo(text, nl=False, err=True)
 
 
 async def _upgrade_to_latest(

@@ -7,11 +7,11 @@ window spans up to 25 hours. The caller fetches the records.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from enum import StrEnum
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
@@ -22,8 +22,12 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import Period
 from tallystick.wallet.core import account_record
 from tallystick.wallet.core.tx_builder import Terms
+
+if TYPE_CHECKING:
+    from tallystick.contracts.aml.measures.definition import Measure
 
 HOUR_MS: Final = 3_600_000
 HOURS: Final = 25
@@ -45,6 +49,8 @@ class Bound(StrEnum):
     """The rolling 24-hour limit."""
     NO_RULE = "no rule"
     """No limit is set for this asset and tier, so no payment is allowed."""
+    LIMIT_ROW = "limit row"
+    """A visible limit row, from protocol level 4. See `Limits.rules`."""
 
 
 SENTENCES: Final[Mapping[Bound, str]] = {
@@ -52,7 +58,52 @@ SENTENCES: Final[Mapping[Bound, str]] = {
     Bound.CAP: "the limit for one payment",
     Bound.ROLLING: "the limit for 24 hours",
     Bound.NO_RULE: "no limit is set for this asset, so payments are not allowed",
+    Bound.LIMIT_ROW: "a limit on the account or its owner",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class RuleUsage:
+    """A limit row that applies to an account, as one node reports it without proof.
+
+    Attributes:
+        asset: The asset code.
+        source: Who set the row: "network", "bank", or "account" for this account alone.
+        measure: The measure's name, such as "sent_amount".
+        unit: The unit of the quantities: the asset code, "%", or empty for a count.
+        period: "payment", "hour", "day", "week" or "month".
+        per_customer: Whether all accounts of the customer count together.
+        threshold: The limit.
+        action: "report", "hold" or "reject".
+        visible: Whether the customer may know the row. Never show the others to the customer.
+        used: The total or balance so far. None for a measure that a service attests to.
+        headroom: How much more the row allows before its action applies.
+        counted_since_ms: When counting began; earlier payments are not included. None if the row
+            has no counter, and for a token that is bound to accounts.
+    """
+
+    asset: str
+    source: str
+    measure: str
+    unit: str
+    period: str
+    per_customer: bool
+    threshold: Decimal
+    action: str
+    visible: bool
+    used: Decimal | None
+    headroom: Decimal | None
+    counted_since_ms: int | None
+
+    @property
+    def subject(self) -> str:
+        """What the row measures, such as "amount sent per customer in 31 days"."""
+        from tallystick.contracts.aml.explanations import subject_text
+
+        measure, period = _measure(self.measure), Period.__members__.get(self.period.upper())
+        if measure is None or period is None:
+            return f"{self.measure} per {self.period}"
+        return subject_text(measure, period, self.per_customer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +161,10 @@ class Limits:
     """Proofs of the account record and the rules record. `record_to_bytes` encodes them as
     verifiable files.
     """
+    rules: tuple[RuleUsage, ...] = ()
+    """The limit rows of protocol level 4. A token that is bound to accounts gets only the visible
+    ones.
+    """
 
     __repr__ = readable
 
@@ -136,6 +191,31 @@ def limits_of(
         if minor
     }
     return Limits(account, held.tier, header.height, header.time_ms, assets, (record, rules))
+
+
+def with_rules(limits: Limits, rules: tuple[RuleUsage, ...], terms: Terms) -> Limits:
+    """Add limit rows to `limits`, and lower each next payment to what the visible rows allow.
+
+    Hidden rows and restrictions never change the result, so an app may show it to the customer.
+    """
+    assets = dict(limits.assets)
+    for rule in (each for each in rules if each.visible and each.asset in assets):
+        measure, found = _measure(rule.measure), assets[rule.asset]
+        if measure is None or measure.incoming or rule.headroom is None:
+            continue
+        is_amount = rule.unit == rule.asset
+        if is_amount or not rule.headroom:
+            most = rule.headroom if is_amount else Decimal(terms.text(0, rule.asset))
+            if most < found.next_payment:
+                assets[rule.asset] = replace(found, next_payment=most, bound=Bound.LIMIT_ROW)
+    return replace(limits, assets=assets, rules=rules)
+
+
+def _measure(name: str) -> "Measure | None":
+    # Imported here, because loading the measure registry would slow down every command.
+    from tallystick.contracts.aml.measures import MEASURES
+
+    return next((each for each in MEASURES.values() if each.name == name), None)
 
 
 def _hours(window: object, time_ms: int) -> dict[int, int]:

@@ -7,11 +7,15 @@ available, the current state.
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Final
+from typing import Final, TypeAlias
 
+from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.proofs.governance_records import (
+    ATTESTER,
     COMPLIANCE,
+    FREEZE_AUTHORITY,
     GOVERNOR,
+    LIMIT_AUTHOR,
     SCORES_OFF,
     SERVICES,
     SUCCESSOR,
@@ -23,7 +27,8 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.wire import money
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.transactions import Change, NewLimit
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewLimit
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -47,10 +52,16 @@ DUTIES: Final = {
     GOVERNOR: "assigns roles, adds assets, changes the validator set and upgrades the protocol",
     COMPLIANCE: "sets limits and tiers",
     SUCCESSOR: "may replace the governor after {days} days without activity by the governor",
+    FREEZE_AUTHORITY: "restricts any account and seizes its money under a legal order",
+    LIMIT_AUTHOR: "must endorse every change of limits before another account approves it",
+    ATTESTER: "attests to the bank's fraud scores, screening and monitoring results",
     **dict.fromkeys(
         SERVICES.values(), "is the approved service for this type of attestation: {subject}"
     ),
 }
+
+SetKey: TypeAlias = tuple[str, int, bytes]
+"""Identifies a limit set of the network or of one bank: the asset, tier and account."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +82,10 @@ class GovernanceState:
     """
     tiers: Mapping[bytes, TierRecord] = field(default_factory=lambda: MappingProxyType({}))
     """Tier records of the accounts whose tier has been changed before."""
+    limit_sets: Mapping[SetKey, StoredLimitSet | None] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    """The limit sets that the change concerns, with None for a set that was never written."""
 
 
 class Names:
@@ -139,11 +154,13 @@ def score_rule(limit: int) -> str:
 
 
 def describe_change(
-    change: Change, terms: Terms, names: Names, now: GovernanceState | None = None
+    change: Change | ChangePolicy, terms: Terms, names: Names, now: GovernanceState | None = None
 ) -> Iterator[str]:
     """Yield one sentence for each asset, limit, tier and role in a governance change. If the
     current state is given, also mention the values that are replaced.
     """
+    limit_sets = change.limit_sets if isinstance(change, ChangePolicy) else ()
+    for_bank = isinstance(change, ChangePolicy) and change.for_bank
     for asset in change.assets:
         cap = grouped_amount(asset.supply_cap_minor, asset.code, terms)
         places = terms.decimals(asset.code)
@@ -154,8 +171,10 @@ def describe_change(
     for limit in change.limits:
         said = f"Accounts of tier {limit.tier} may send at most {grouped_amount(limit.limit_minor, limit.asset, terms)} {SPAN.get(limit.rule, f'by rule R{limit.rule:02}')}"
         if limit.rule == FRAUD_SCORE:
-            said = _scored(limit)
+            said = _scored(limit, is_policy=bool(limit_sets))
         yield f"{said}{_since(limit, now)}.{_before(limit, now, terms) if now is not None else ''}{_unreachable_limit_note(limit, change, now, terms)}{_review_range_note(limit, change, now, terms)}"
+    for each in limit_sets:
+        yield from _describe_set(each, for_bank, terms, now)
     for tier in change.tiers:
         account = now.accounts.get(tier.holder) if now is not None else None
         before = f" Its current tier is {account.tier}." if account is not None else ""
@@ -163,16 +182,51 @@ def describe_change(
             f"{_capital(names.account(tier.holder))} moves to tier {tier.tier}, whose limits apply "
             f"immediately.{before}"
         )
+    owner = "the bank's " if for_bank else ""
     for role in change.roles:
+        if role.holder == NO_ACCOUNT:
+            yield f"The role {role.role} becomes vacant.{_holder(role.role, now, names)}"
+            continue
         duty = DUTIES.get(role.role, "").format(days=role.after_ms // DAY_MS, subject=role.role)
-        yield f"{_capital(names.account(role.holder))} becomes {role.role}{': it ' + duty if duty else ''}.{_holder(role.role, now, names)}"
-    if not (change.assets or change.limits or change.tiers or change.roles):
+        yield f"{_capital(names.account(role.holder))} becomes {owner}{role.role}{': it ' + duty if duty else ''}.{_holder(role.role, now, names)}"
+    if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
         yield "Nothing changes: this only shows that the governor is active."
 
 
-def _scored(limit: NewLimit) -> str:
+def row_text(row: LimitRow, asset: str, terms: Terms) -> str:
+    """Describe a limit row in words."""
+    # Imported here, because loading the measure registry would slow down every command.
+    from tallystick.contracts.aml.explanations import describe_row
+
+    return describe_row(row, lambda minor: grouped_amount(minor, asset, terms))
+
+
+def _describe_set(
+    new: LimitSet, for_bank: bool, terms: Terms, now: GovernanceState | None
+) -> Iterator[str]:
+    """Yield a heading, and one line for each row that the set adds, keeps or removes."""
+    where = f"tier {new.tier}" if new.holder == NO_ACCOUNT else f"account {new.holder.hex()}"
+    whose = f"The {'bank' if for_bank else 'network'}'s rules for {new.asset}, {where}"
+    key = new.asset, new.tier, new.holder
+    if now is None or key not in now.limit_sets:
+        yield f"{whose}, are {'all replaced by these:' if new.rows else 'all removed.'}"
+        yield from (f"  {row_text(row, new.asset, terms)}" for row in new.rows)
+        return
+    stored = now.limit_sets[key]
+    before = () if stored is None else stored.rows
+    yield f"{whose}, from the next transaction on:{'' if before or new.rows else ' none.'}"
+    for row in new.rows:
+        yield f"  {'kept' if row in before else 'new'}: {row_text(row, new.asset, terms)}"
+    for row in before:
+        if row not in new.rows:
+            yield f"  removed: {row_text(row, new.asset, terms)}"
+
+
+def _scored(limit: NewLimit, is_policy: bool) -> str:
     who = f"{limit.asset} from accounts of tier {limit.tier}"
     rule = ScoreRule.of(limit.limit_minor)
+    if limit.limit_minor == SCORES_OFF and is_policy:
+        return f"The older fraud score rule (R28) is turned off for payments of {who}"
     if limit.limit_minor == SCORES_OFF:
         return f"No fraud score is requested for payments of {who}"
     if rule is None:
@@ -186,7 +240,7 @@ def _scored(limit: NewLimit) -> str:
 
 
 def _review_range_note(
-    limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
+    limit: NewLimit, change: Change | ChangePolicy, now: GovernanceState | None, terms: Terms
 ) -> str:
     """Return a sentence that tells signers the largest payment that a fraud score can put on hold.
     For larger payments, the score is only recorded.
@@ -245,7 +299,7 @@ def _before(limit: NewLimit, now: GovernanceState, terms: Terms) -> str:
 
 
 def _unreachable_limit_note(
-    limit: NewLimit, change: Change, now: GovernanceState | None, terms: Terms
+    limit: NewLimit, change: Change | ChangePolicy, now: GovernanceState | None, terms: Terms
 ) -> str:
     """Return a warning if a governance change would leave the per-payment limit above the 24-hour
     limit, where no payment could reach it.
@@ -270,7 +324,9 @@ def _unreachable_limit_note(
 
 def _holder(role: str, now: GovernanceState | None, names: Names) -> str:
     record = now.roles.get(role) if now is not None else None
-    return f" Now: {names.account(record.holder)}." if record is not None else ""
+    if record is None or record.holder == NO_ACCOUNT:
+        return ""
+    return f" Now: {names.account(record.holder)}."
 
 
 def _capital(text: str) -> str:

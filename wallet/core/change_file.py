@@ -8,7 +8,7 @@ parser tolerates artifacts of editors and word processors, such as typographic q
     in_24_hours = "50,000.00"
 
 This module defines the tables and fields, and reports each error with its line number.
-`change_plan` checks that the assets and accounts exist.
+`change_plan` checks that the assets and accounts exist, and `rule_plan` interprets limit rows.
 """
 
 import re
@@ -27,6 +27,20 @@ from tallystick.wallet.tabular.text_encoding import utf8_of
 FILE_BYTES_MAX: Final = 256 * 1024
 """Maximum size of a change file. A change has at most about a hundred entries."""
 
+_RULE_FIELDS: Final = (
+    "measure",
+    "per",
+    "scope",
+    "threshold",
+    "action",
+    "visible",
+    "if_missing",
+    "wait",
+    "remove",
+)
+_SWITCHES: Final = ("visible", "remove")
+"""The fields that accept true and false."""
+
 FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": (
         "asset",
@@ -43,6 +57,9 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "account": ("account", "tier"),
     "asset": ("code", "issuer", "supply_cap"),
     "role": ("role", "holder", "after_days"),
+    "rule": ("asset", "tier", *_RULE_FIELDS),
+    "bank_rule": ("asset", "tier", "account", *_RULE_FIELDS),
+    "bank_role": ("role", "holder"),
 }
 """The allowed fields of each table in a change file."""
 
@@ -51,6 +68,9 @@ NEEDED: Final[Mapping[str, tuple[str, ...]]] = {
     "account": ("account", "tier"),
     "asset": ("code", "issuer", "supply_cap"),
     "role": ("role", "holder"),
+    "rule": ("asset", "tier", "measure", "action"),
+    "bank_rule": ("asset", "measure", "action"),
+    "bank_role": ("role", "holder"),
 }
 
 _QUOTES: Final = str.maketrans(
@@ -161,7 +181,8 @@ def _entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if name not in FIELDS[table]:
             sentence = f"{name!r} is not a field of [[{table}]]{_meant(name, FIELDS[table])}"
             entry.fault(name, f"{sentence}. Valid fields are {_listed('{}', FIELDS[table])}")
-        if isinstance(value, bool) or not isinstance(value, str | int | Decimal):
+        is_misplaced_switch = isinstance(value, bool) and name not in _SWITCHES
+        if is_misplaced_switch or not isinstance(value, str | int | Decimal):
             entry.fault(name, f"{name} must be a string or a number, not {_text(value)}")
         if not entry.values[name]:
             entry.fault(name, f"{name} is empty")

@@ -13,12 +13,15 @@ from typing import Final
 
 from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
+    FREEZE_AUTHORITY,
     GOVERNOR,
+    LIMIT_AUTHOR,
     ROLES,
     SCORE_MAX,
     SCORE_WITHIN_MS_MAX,
     SCORES_OFF,
     SUCCESSOR,
+    Limit,
     ScoreRule,
     latest,
     replaced,
@@ -30,7 +33,8 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.money import parse_amount
 from tallystick.network.wire.text_checks import is_code
-from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, NewTier
+from tallystick.network.wire.transactions import NO_ACCOUNT, NewAsset, NewLimit, NewRole, NewTier
+from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.wallet.core.change_description import (
     DAY_MS,
     FRAUD_SCORE,
@@ -66,25 +70,26 @@ def score_limit(entry: Entry, standing: int | None) -> int:
         )
     before = before or ScoreRule(0)
     return ScoreRule(
-        _points(entry) if "fraud_score" in given else before.high_points,
+        basis_points(entry, "fraud_score") if "fraud_score" in given else before.high_points,
         _waits(entry, "high_score", "note") if "high_score" in given else before.high_waits,
         _waits(entry, "no_score", "pass") if "no_score" in given else before.none_waits,
         _within_ms(entry) if "score_within" in given else before.within_ms,
     ).limit
 
 
-def _points(entry: Entry) -> int:
-    """Parse `fraud_score`, a percentage such as `80 %`, into basis points."""
-    text = entry.values["fraud_score"]
+def basis_points(entry: Entry, name: str) -> int:
+    """Parse a percentage such as `80 %` into basis points."""
+    text = entry.values[name]
     try:
         points = parse_amount(text.removesuffix("%").strip().replace(",", "."), 2, 0)
     except Refused:
         points = SCORE_MAX + 1
     if points > SCORE_MAX:
-        wanted = "a percentage from 0 to 100 %, such as 80 %, or off"
-        entry.fault("fraud_score", f"fraud_score must be {wanted}, not {text!r}")
+        off = ", or off" if name == "fraud_score" else ""
+        wanted = f"a percentage from 0 to 100 %, such as 80 %{off}"
+        entry.fault(name, f"{name} must be {wanted}, not {text!r}")
     if 0 < points <= 100 and not text.endswith("%"):
-        entry.fault("fraud_score", f"{text} may mean {points} % or {text} %: write it with %")
+        entry.fault(name, f"{text} may mean {points} % or {text} %: write it with %")
     return points
 
 
@@ -112,7 +117,11 @@ def _within_ms(entry: Entry) -> int:
 
 RULES: Final = {"one_payment": 1, "people_decide": 2, "in_24_hours": 4, "fraud_score": FRAUD_SCORE}
 """AML rule number for each limit field of a change file."""
-AMOUNTS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap")
+AMOUNTS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap", "threshold")
+
+LEVEL_4_ROLES: Final = (FREEZE_AUTHORITY, LIMIT_AUTHOR)
+VACANT: Final = "none"
+"""The holder that vacates a role, from protocol level 4."""
 
 SUCCESSOR_AFTER_DAYS: Final = 30
 """Default number of days without activity by the governor after which a successor may take over."""
@@ -129,7 +138,7 @@ class ChangePlanner:
             (entry.lines.get(name, 0), entry.values[name])
             for entry in entries
             for name in AMOUNTS
-            if name in entry.values
+            if name in entry.values and not entry.values[name].endswith("%")
         )
         self._added = {entry.values["code"] for entry in entries if entry.table == "asset"}
 
@@ -138,7 +147,8 @@ class ChangePlanner:
         fetch their current state records.
         """
         tiers = [self._account(each, "account") for each in self._of("account")]
-        return {*tiers, *(self._account(each, "holder") for each in self._of("role"))}
+        holders = map(self._holder, self._of("role") + self._of("bank_role"))
+        return {*tiers, *holders} - {AccountId(NO_ACCOUNT)}
 
     def parts(self, now: GovernanceState) -> Parts:
         """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
@@ -148,15 +158,15 @@ class ChangePlanner:
         limits = list(chain.from_iterable(self._limits(each, now) for each in self._of("limit")))
         tiers = [(entry, self._tier(entry, now)) for entry in self._of("account")]
         roles = [(entry, self._role(entry, now)) for entry in self._of("role")]
-        _check_once(
+        check_once(
             [
                 (entry, f"rule R{each.rule:02} for {each.asset}, tier {each.tier},")
                 for entry, each in limits
             ]
         )
         self._check_reachable(limits)
-        _check_once([(entry, f"account {each.holder.hex()}") for entry, each in tiers])
-        _check_once([(entry, f"role {each.role}") for entry, each in roles])
+        check_once([(entry, f"account {each.holder.hex()}") for entry, each in tiers])
+        check_once([(entry, f"role {each.role}") for entry, each in roles])
         for name, found, most in (
             ("limits", limits, bounds.LIMITS_CHANGED_MAX),
             ("accounts", tiers, bounds.TIERS_CHANGED_MAX),
@@ -184,23 +194,34 @@ class ChangePlanner:
         return [entry for entry in self._entries if entry.table == table]
 
     def _limits(self, entry: Entry, now: GovernanceState) -> Iterator[tuple[Entry, NewLimit]]:
-        asset, tier = entry.values["asset"].upper(), _whole(entry, "tier", 3)
-        if asset not in self._added and asset not in self._terms.exponents:
-            known = ", ".join(sorted({*self._terms.exponents, *self._added}))
-            entry.fault("asset", f"{asset} is not on this network (it has {known})")
+        asset, tier = self._known_asset(entry), whole_number(entry, "tier", 3)
         if not {*RULES, *SCORE_FIELDS} & entry.values.keys():
             entry.fault("", f"[[limit]] needs {' or '.join(RULES)}")
-        from_height = _whole(entry, "from_block", 2**63 - 1) if "from_block" in entry.values else 0
+        from_height = (
+            whole_number(entry, "from_block", 2**63 - 1) if "from_block" in entry.values else 0
+        )
         standing = latest(now.limits)
         for name, rule in RULES.items():
             before = standing.get((rule, asset, tier))
             if rule == FRAUD_SCORE and SCORE_FIELDS & entry.values.keys():
-                limit_minor = score_limit(entry, None if before is None else before.limit_minor)
+                limit_minor = self._score_limit(entry, before)
             elif name in entry.values:
                 limit_minor = self._minor(entry, name, asset, 0)
             else:
                 continue
-            yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced(before))
+            if limit_minor is not None:
+                yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced(before))
+
+    def _score_limit(self, entry: Entry, before: Limit | None) -> int | None:
+        """Return the new value of rule R28, or None to leave the rule as it is."""
+        return score_limit(entry, None if before is None else before.limit_minor)
+
+    def _known_asset(self, entry: Entry) -> str:
+        asset = entry.values["asset"].upper()
+        if asset not in self._added and asset not in self._terms.exponents:
+            known = ", ".join(sorted({*self._terms.exponents, *self._added}))
+            entry.fault("asset", f"{asset} is not on this network (it has {known})")
+        return asset
 
     def _check_reachable(self, limits: Sequence[tuple[Entry, NewLimit]]) -> None:
         """Reject a per-payment limit that exceeds the 24-hour limit. It could never be reached, so
@@ -229,7 +250,7 @@ class ChangePlanner:
     def _tier(self, entry: Entry, now: GovernanceState) -> NewTier:
         holder = self._account(entry, "account")
         self._check_there(entry, "account", holder, now)
-        return NewTier(holder, _whole(entry, "tier", 3), replaced(now.tiers.get(holder)))
+        return NewTier(holder, whole_number(entry, "tier", 3), replaced(now.tiers.get(holder)))
 
     def _asset(self, entry: Entry) -> NewAsset:
         code = entry.values["code"]
@@ -251,14 +272,17 @@ class ChangePlanner:
 
     def _role(self, entry: Entry, now: GovernanceState) -> NewRole:
         role = entry.values["role"].lower()
-        if role not in ROLES:
-            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(ROLES)}")
-        holder = self._account(entry, "holder")
+        known = (*ROLES, *LEVEL_4_ROLES)
+        if role not in known:
+            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(known)}")
+        holder = self._holder(entry)
+        if holder == NO_ACCOUNT and role in (GOVERNOR, COMPLIANCE):
+            entry.fault("holder", f"the {role} role cannot be vacant: name its new holder")
         self._check_there(entry, "holder", holder, now)
         after_ms = 0
         if role == SUCCESSOR:
             days = (
-                _whole(entry, "after_days", 36_500)
+                whole_number(entry, "after_days", 36_500)
                 if "after_days" in entry.values
                 else SUCCESSOR_AFTER_DAYS
             )
@@ -268,6 +292,11 @@ class ChangePlanner:
         elif "after_days" in entry.values:
             entry.fault("after_days", "after_days applies only to the successor role")
         return NewRole(role, holder, after_ms, replaced(now.roles.get(role)))
+
+    def _holder(self, entry: Entry) -> AccountId:
+        if entry.values["holder"].lower() == VACANT and self._bank(VACANT) is None:
+            return AccountId(NO_ACCOUNT)
+        return self._account(entry, "holder")
 
     def _check_there(
         self, entry: Entry, name: str, account: AccountId, now: GovernanceState
@@ -316,8 +345,20 @@ class ChangePlanner:
         )
 
 
+def needs_level_4(entry: Entry) -> bool:
+    """Return whether an entry of a change file has no meaning below protocol level 4."""
+    if entry.table == "role":
+        given = entry.values
+        return given["role"].lower() in LEVEL_4_ROLES or given["holder"].lower() == VACANT
+    return entry.table in ("rule", "bank_rule", "bank_role")
+
+
 def sender_of(
-    parts: Parts, genesis: Genesis, now: GovernanceState, own: AccountId | None = None
+    parts: Parts,
+    genesis: Genesis,
+    now: GovernanceState,
+    own: AccountId | None = None,
+    limit_sets: Sequence[LimitSet] = (),
 ) -> AccountId:
     """Return the account that must sign a change. Raises `Refused` if no single account holds all
     the required roles.
@@ -339,7 +380,8 @@ def sender_of(
     compliance = AccountId(now.roles[COMPLIANCE].holder) if COMPLIANCE in now.roles else governor
     added = {asset.code for asset in parts.assets}
     needed = set()
-    if parts.tiers or any(limit.asset not in added for limit in parts.limits):
+    limited = {each.asset for each in parts.limits} | {each.asset for each in limit_sets}
+    if parts.tiers or limited - added:
         needed.add(compliance)
     if parts.roles or parts.assets or not needed:
         needed.add(governor)
@@ -352,7 +394,8 @@ def sender_of(
     return needed.pop()
 
 
-def _whole(entry: Entry, name: str, most: int) -> int:
+def whole_number(entry: Entry, name: str, most: int) -> int:
+    """Parse a field as a number from 0 to `most`, or raise `Refused` with its line."""
     text = entry.values[name]
     if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= most):
         wanted = f"a whole number from 0 to {most}" if most < 2**32 else "a whole number"
@@ -360,7 +403,7 @@ def _whole(entry: Entry, name: str, most: int) -> int:
     return int(text)
 
 
-def _check_once(found: Sequence[tuple[Entry, str]]) -> None:
+def check_once(found: Sequence[tuple[Entry, str]]) -> None:
     """Raise `Refused` if two entries change the same item."""
     seen: dict[str, Entry] = {}
     for entry, name in found:

@@ -231,7 +231,7 @@ class Reader:
             )
 
         if not confirmed:
-            return await self._newest(f"/v1/accounts/{account.hex()}", read, lambda it: it.height)
+            return await self.newest(f"/v1/accounts/{account.hex()}", read, lambda it: it.height)
         return await self.first(f"/v1/accounts/{account.hex()}?read=quorum", read, CONFIRM_S)
 
     async def record(self, name: str) -> ProvenRecord:
@@ -245,11 +245,11 @@ class Reader:
                 raise problem_of(answer)
             return self._checker.record(endpoint.name, answer.body, key)
 
-        return await self._newest(
+        return await self.newest(
             f"/v1/records?name={name}", read, lambda it: it.block.header.height
         )
 
-    async def _newest(
+    async def newest(
         self, path: str, read: Callable[[Endpoint, HttpAnswer], T], height_of: Callable[[T], int]
     ) -> T:
         """Return the first response that is at least as recent as every block the wallet has seen,

@@ -8,11 +8,18 @@ keys signed them. The cryptographic checks are in `network.proofs.verifier`.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from tallystick.network.proofs.aml_findings import Unit, fits
+from tallystick.network.proofs.control_proofs import (
+    ProvenControls,
+    check_controls,
+    controls_from_bytes,
+)
+from tallystick.network.proofs.control_records import ControlsRecord
 from tallystick.network.proofs.json_format import (
     block_from_document,
     from_document,
@@ -275,6 +282,18 @@ class Checker:
             raise Untrusted(f"{node} returned a proof for another record than the one requested")
         self._expect(node, check_record(self._verifier, record))
         return record
+
+    def controls(
+        self, node: str, data: bytes, account: AccountId
+    ) -> tuple[ProvenControls, ControlsRecord, ControlsRecord | None]:
+        """Verify and return the controls of an account and its customer, or raise `Untrusted`."""
+        proof = _read(node, "proof of controls", lambda: controls_from_bytes(data))
+        held = _read(
+            node, "account record", lambda: account_record.read(proof.account.value or b"")
+        )
+        self._expect(node, check_record(self._verifier, proof.account))
+        check = partial(check_controls, self._verifier, proof, account, held.participant)
+        return proof, *_read(node, "proof of controls", check)
 
     def statement(self, node: str, data: bytes, account: AccountId) -> ProvenStatement:
         """Decode an account statement with proofs, verify it and return it. Raise `Untrusted` if it

@@ -1,0 +1,59 @@
+"""`Wallet` methods that read an account's controls and explain a change to its approver."""
+
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
+from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
+from tallystick.wallet.argument_checks import account_from
+from tallystick.wallet.core.change_description import Names, describe_change
+from tallystick.wallet.reads.controls import AccountControls, read_controls
+
+
+class ControlQueriesMixin(GovernanceMixin):
+    """The read-only `Wallet` methods for controls."""
+
+    async def controls(self, account: AccountId | str) -> AccountControls:
+        """Return an account's restrictions, customer and own limit rows, verified by proofs.
+
+        The result is confidential. The token must be that of the account's bank or a supervisor.
+
+        Args:
+            account: The account to query.
+
+        Returns:
+            The controls as of `AccountControls.height`.
+
+        Raises:
+            NotSent: `account` is malformed.
+            NotFound: The account does not exist.
+            Denied: The token is invalid or may not read this data.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        self._check_open()
+        return await read_controls(self.reader, self.checker, account_from(account))
+
+    async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
+        """Describe a change that another person prepared, next to the values that it replaces.
+
+        Args:
+            change: The unsigned transaction, for example from an approval file.
+
+        Returns:
+            The same transaction with its description. Pass it to `change` to approve it.
+
+        Raises:
+            Denied: The token is invalid or may not read the current values.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        self._check_open()
+        await self.learn_assets()
+        bank, sets = None, change.limit_sets if isinstance(change, ChangePolicy) else ()
+        if isinstance(change, ChangePolicy) and change.for_bank:
+            bank = (await self.balance(AccountId(change.account))).participant
+        holders = {each.holder for each in change.tiers} - {NO_ACCOUNT}
+        now = await self._policy_state(
+            set(map(AccountId, holders)), bank, {(s.asset, s.tier, s.holder) for s in sets}
+        )
+        sentences = describe_change(change, self.terms, Names(self.network.genesis), now)
+        return PlannedChange(change, tuple(sentences))

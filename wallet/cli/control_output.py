@@ -1,0 +1,72 @@
+"""Text and JSON output for the transactions and findings of protocol level 4."""
+
+from typing import Any
+
+from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.proofs.receipts import Receipt, Receipt2
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import NO_ACCOUNT, LinkCustomer, Restrict, Seize
+from tallystick.wallet.core.change_description import grouped_amount
+from tallystick.wallet.core.tx_builder import Terms
+
+FIRST_CONTROL_RULE = 100
+"""Findings with lower rule numbers come from the rules of protocol levels 1 to 3."""
+
+
+def describe_control(signed: LinkCustomer | Restrict | Seize, terms: Terms) -> list[str]:
+    """Describe what a transaction asks for. The sentences do not say whether it settled."""
+    from tallystick.contracts.aml.explanations import restrictions_text
+
+    if isinstance(signed, LinkCustomer):
+        heading = f"Permanently link these accounts to customer {signed.customer.hex()}:"
+        return [heading, *(f"  {each.hex()}" for each in signed.holders)]
+    under = grounds_text(signed.by_authority, signed.reference)
+    amount = grouped_amount(signed.amount_minor, signed.asset, terms) if signed.asset else ""
+    target = f"account {signed.holder.hex()}"
+    if isinstance(signed, Seize):
+        said = [f"Seize {amount} from {target} into account {signed.creditor.hex()} ({under})."]
+        if signed.cosigner != NO_ACCOUNT:
+            said.append(f"The cosigner is account {signed.cosigner.hex()}.")
+        return said
+    target = f"the customer of {target}" if signed.whole_customer else target
+    added = restrictions_text(signed.add) + (f" ({amount})" if amount else "")
+    return [
+        *[f"Restrict {target}: {added} ({under})."] * bool(signed.add),
+        *[f"Lift from {target}: {restrictions_text(signed.lift)} ({under})."] * bool(signed.lift),
+    ]
+
+
+def grounds_text(by_authority: bool, reference: bytes) -> str:
+    """Say who is behind a restriction, and under which reference."""
+    if by_authority:
+        return f"order {reference.hex()}"
+    return "by the bank" if reference == ZERO else f"by the bank, reference {reference.hex()}"
+
+
+def control_findings(receipt: Receipt | None, terms: Terms, asset: str) -> list[dict[str, Any]]:
+    """Return the findings of limit rows and restrictions in a receipt, with their explanations.
+
+    Nodes give findings only to the payer's bank and supervisors.
+    """
+    shown = receipt.findings if isinstance(receipt, Receipt2) else None
+    findings = [f for f in (shown.findings if shown else ()) if f.rule >= FIRST_CONTROL_RULE]
+    if not findings:
+        return []
+    from tallystick.contracts.aml.explanations import explain_control
+
+    def amount(minor: int) -> str:
+        return grouped_amount(minor, asset, terms) if asset else f"{minor:,} minor units"
+
+    return [
+        {
+            "rule": f"R{each.rule}",
+            "decision": DECISIONS[each.outcome],
+            "explanation": explain_control(each, amount) or "A rule of a later release.",
+        }
+        for each in findings
+    ]
+
+
+def control_line(finding: dict[str, Any]) -> str:
+    """Format an entry of `control_findings` as one line."""
+    return f"{finding['rule']} {finding['decision']:6} {finding['explanation']}"

@@ -1,0 +1,193 @@
+"""The `tallystick controls` commands that send nothing: `show`, `rules`, `starter` and `gaps`."""
+
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.text_checks import is_code
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.wallet.cli.control_output import grounds_text
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import Force, Json, Reader
+from tallystick.wallet.cli.output import reporting_errors, show_json, show_table
+from tallystick.wallet.core.change_description import grouped_amount, row_text
+from tallystick.wallet.errors import Denied
+
+if TYPE_CHECKING:
+    from tallystick.network.proofs.control_records import Restriction
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.reads.controls import AccountControls
+
+STARTER = Path(__file__).with_name("templates") / "limits.toml"
+
+
+@grouped
+def show(
+    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Show an account's restrictions, customer, own rules and findings on incoming payments.
+
+    The data is verified against the genesis file. It is confidential: do not show it to the
+    customer.
+    """
+
+    async def call(wallet: "Wallet") -> dict[str, Any]:
+        return _document(await wallet.controls(holder), wallet.terms)
+
+    with reporting_errors(json):
+        found = reader.run(call, key=False)
+        if json:
+            show_json(found)
+            return
+        typer.echo(f"customer: {found['customer'] or 'not linked'}")
+        for title, lines in (
+            ("accounts of the customer", found["customer_accounts"]),
+            ("restrictions", [each["description"] for each in found["restrictions"]]),
+            ("rules for this account alone", found["rules"]),
+            ("latest findings on incoming payments", found["incoming"]),
+        ):
+            typer.echo("\n  ".join([f"{title}:{'' if lines else ' none'}", *lines]))
+        typer.echo(f"as of block {found['height']}")
+
+
+def _document(found: "AccountControls", terms: "Terms") -> dict[str, Any]:
+    from tallystick.contracts.aml.explanations import explain_control
+
+    own, customer = found.own, found.customer
+    return {
+        "account": found.account.hex(),
+        "height": found.height,
+        "customer": own.customer.hex() or None,
+        "customer_accounts": [each.hex() for each in (customer.members if customer else ())],
+        "restrictions": [
+            _restriction(each, at >= len(own.restrictions), terms)
+            for at, each in enumerate(found.restrictions)
+        ],
+        "rules": [
+            f"{asset}: {row_text(row, asset, terms)}"
+            for asset, stored in own.limits
+            for row in stored.rows
+        ],
+        "incoming": [
+            f"block {each.height}, payment {each.payment.hex()}: "
+            f"{explain_control(each, partial(grouped_amount, asset=each.asset, terms=terms))}"
+            for each in own.incoming
+        ],
+    }
+
+
+def _restriction(found: "Restriction", on_customer: bool, terms: "Terms") -> dict[str, Any]:
+    from tallystick.contracts.aml.explanations import restrictions_text
+
+    said = restrictions_text(found.flags)
+    if found.asset:
+        said += f" ({grouped_amount(found.amount_minor, found.asset, terms)})"
+    if found.creditor:
+        said += f" after a screening hit on a payment to {found.creditor.hex()}"
+    said += f", on the {'customer' if on_customer else 'account'}, as of block {found.height}"
+    flags = RestrictionFlag.__members__.items()
+    return {
+        "flags": [name.lower() for name, flag in flags if found.flags & flag],
+        "whole_customer": on_customer,
+        "by_authority": found.by_authority,
+        "reference": found.reference.hex(),
+        "amount": terms.text(found.amount_minor, found.asset) if found.asset else None,
+        "asset": found.asset or None,
+        "description": f"{said} ({grounds_text(found.by_authority, found.reference)})",
+    }
+
+
+@grouped
+def rules(*, reader: Reader, json: Json = False) -> None:
+    """List the rules of each tier: the network's, and those of the banks that you may read.
+
+    The data is verified against the genesis file. `record show rules` lists the per-payment and
+    24-hour limits, which also apply.
+    """
+
+    async def call(wallet: "Wallet") -> list[dict[str, Any]]:
+        await wallet.learn_assets()
+        found = await _rules_of(wallet, "network", "limits")
+        for bank in wallet.network.genesis.participants:
+            try:
+                found += await _rules_of(wallet, bank.name, f"bank-limits/{bank.id}")
+            except Denied:
+                continue  # A bank's rules are confidential to it and to supervisors.
+        return found
+
+    with reporting_errors(json):
+        found = reader.run(call, key=False)
+        if json:
+            show_json({"rules": found})
+        elif found:
+            show_table(("set by", "asset", "tier", "rule"), [list(each.values()) for each in found])
+        else:
+            typer.echo("no rules are set")
+
+
+async def _rules_of(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
+    from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
+
+    found: list[dict[str, Any]] = []
+    for asset in sorted(wallet.terms.exponents):
+        value = (await wallet.record(f"{prefix}/{asset}")).value
+        policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
+        found += (
+            {
+                "set_by": owner,
+                "asset": asset,
+                "tier": tier,
+                "rule": row_text(row, asset, wallet.terms),
+            }
+            for tier, stored in enumerate(policy.tiers)
+            for row in (stored.rows if stored else ())
+        )
+    return found
+
+
+def starter(
+    file: Annotated[Path, typer.Argument(help="File to create.")] = Path("limits.toml"),
+    asset: Annotated[str, typer.Option(help="Asset code to write the policy for.")] = "EUR",
+    force: Force = False,
+    json: Json = False,
+) -> None:
+    """Write a commented starter policy: e-money tiers with caps, and a threshold report."""
+    if not is_code(asset.upper()):
+        raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
+    with reporting_errors(json):
+        text = STARTER.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
+        write_output(file, text.encode(), replace=force)
+        if json:
+            show_json({"file": str(file)})
+        else:
+            typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
+
+
+@grouped
+def gaps(*, reader: Reader, json: Json = False) -> None:
+    """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
+    with reporting_errors(json):
+        text = reader.run(closing_change_file, key=False)
+        if json:
+            show_json({"change_file": text or None})
+        elif text:
+            typer.echo(text, nl=False)
+        else:
+            typer.echo("every rule applies to every kind of payment", err=True)
+
+
+async def closing_change_file(wallet: "Wallet") -> str:
+    """Return the change file that replaces all avoidable rules, or "" if there are none."""
+    from tallystick.network.proofs.governance_records import limits_in
+    from tallystick.wallet.core.avoidable_rules import avoidable_rules, closing_file
+
+    record = await wallet.record("rules")
+    found = avoidable_rules(limits_in(record.value), record.block.header.height)
+    return closing_file(found) if found else ""

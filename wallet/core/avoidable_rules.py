@@ -1,0 +1,45 @@
+"""Finds the older AML rules that a plain transfer avoids, and writes the change file that replaces
+them with limit rows.
+
+Rule R28 scores only payments that are sent with `may_wait`. Rules R01 and R04 reach every payment.
+"""
+
+from collections.abc import Sequence
+
+from tallystick.network.proofs.governance_records import Limit, ScoreRule, in_force, latest
+from tallystick.wallet.core.change_description import FRAUD_SCORE, score, score_rule
+
+
+def avoidable_rules(limits: Sequence[Limit], height: int) -> list[Limit]:
+    """Return the fraud score rules that are on after block `height`, or are scheduled to be."""
+    candidates = (*latest(limits).values(), *in_force(limits, height + 1))
+    found = {
+        (each.asset, each.tier): each
+        for each in candidates
+        if each.rule == FRAUD_SCORE and ScoreRule.of(each.limit_minor) is not None
+    }
+    return [found[key] for key in sorted(found)]
+
+
+def closing_file(rules: Sequence[Limit]) -> str:
+    """Return a change file that lists `rules` and applies their settings to every payment."""
+    lines = [
+        "# A payment that is sent without --may-wait still avoids these fraud score rules (R28).",
+        "# To apply them to every payment, save this text and run `tallystick change FILE`.",
+        "# A payment that needs review and cannot wait is then rejected with DECLINED.",
+    ]
+    for limit in rules:
+        rule = ScoreRule.of(limit.limit_minor)
+        if rule is not None:
+            lines += [
+                "",
+                f"# {limit.asset}, tier {limit.tier}: {score_rule(limit.limit_minor)}",
+                "[[limit]]",
+                f'asset = "{limit.asset}"',
+                f"tier = {limit.tier}",
+                f'fraud_score = "{score(rule.high_points)}"',
+                f'high_score = "{"wait" if rule.high_waits else "note"}"',
+                f'no_score = "{"wait" if rule.none_waits else "pass"}"',
+                f'score_within = "{rule.within_ms} ms"',
+            ]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,122 @@
+"""Reads an account's restrictions and customer, with proofs, and the usage of its limit rows."""
+
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.control_proofs import ProvenControls
+from tallystick.network.proofs.control_records import ControlsRecord, Restriction
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions import AssetCode
+from tallystick.network.wire.transactions.controls import Quantity
+from tallystick.wallet.core.account_limits import RuleUsage
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import NotFound
+from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
+from tallystick.wallet.transport.responses import problem_of, read_json
+from tallystick.wallet.verification.response_checks import Checker
+
+_Word = Annotated[str, Meta(pattern=r"\A[a-z_]{1,32}\Z")]
+
+_DECIMALS: Final = {"count": 0, "basis_points": 2}
+
+
+@dataclass(frozen=True, slots=True)
+class AccountControls:
+    """An account's proven controls as of one block. Never show them to the customer.
+
+    Attributes:
+        account: The account id.
+        height: The height of the block.
+        own: The account's restrictions, limit sets and findings on incoming payments.
+        customer: The accounts and restrictions of its customer, or None if it is not linked.
+        proof: The verified proof.
+    """
+
+    account: AccountId
+    height: int
+    own: ControlsRecord
+    customer: ControlsRecord | None
+    proof: ProvenControls
+
+    __repr__ = readable
+
+    @property
+    def restrictions(self) -> tuple[Restriction, ...]:
+        """The restrictions on the account, followed by those on its customer."""
+        return self.own.restrictions + (self.customer.restrictions if self.customer else ())
+
+
+class _Usage(Struct, frozen=True):
+    asset: AssetCode
+    source: _Word
+    measure: _Word
+    unit: _Word
+    period: _Word
+    per_customer: bool
+    threshold: Quantity
+    action: _Word
+    visible: bool
+    used: Annotated[int, Meta(ge=0)] | None = None
+    headroom: Quantity | None = None
+    counted_since_ms: Annotated[int, Meta(ge=0, lt=2**47)] | None = None
+
+
+class _Limits(Struct, frozen=True):
+    height: int
+    limits: tuple[_Usage, ...]
+
+
+async def read_controls(reader: Reader, checker: Checker, account: AccountId) -> AccountControls:
+    """Return an account's verified controls. Only its bank and supervisors may read them."""
+
+    def read(endpoint: Endpoint, answer: HttpAnswer) -> AccountControls:
+        if answer.status != 200:
+            raise problem_of(answer)
+        proof, own, customer = checker.controls(endpoint.name, answer.body, account)
+        return AccountControls(account, proof.account.block.header.height, own, customer, proof)
+
+    path = f"/v1/accounts/{account.hex()}/controls"
+    return await reader.newest(path, read, lambda found: found.height)
+
+
+async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> tuple[RuleUsage, ...]:
+    """Return the limit rows that one node reports for an account, without proof.
+
+    A proof would reveal the hidden rows. Nodes of an earlier release have no rows to report.
+    """
+    try:
+        found = await reader.newest(
+            f"/v1/accounts/{account.hex()}/limits",
+            lambda _, answer: read_json(answer, _Limits),
+            lambda found: found.height,
+        )
+    except NotFound:
+        return ()
+    return tuple(_usage(each, terms) for each in found.limits)
+
+
+def _usage(row: _Usage, terms: Terms) -> RuleUsage:
+    decimals = terms.decimals(row.asset) if row.unit == "minor" else _DECIMALS.get(row.unit, 0)
+
+    def quantity(value: int) -> Decimal:
+        return Decimal(f"{value}e-{decimals}")
+
+    return RuleUsage(
+        asset=row.asset,
+        source=row.source,
+        measure=row.measure,
+        unit={"minor": row.asset, "basis_points": "%"}.get(row.unit, ""),
+        period=row.period,
+        per_customer=row.per_customer,
+        threshold=quantity(row.threshold),
+        action=row.action,
+        visible=row.visible,
+        used=None if row.used is None else quantity(row.used),
+        headroom=None if row.headroom is None else quantity(row.headroom),
+        counted_since_ms=row.counted_since_ms,
+    )
