@@ -100,6 +100,8 @@ def _apply_profile(
         verdict.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
         verdict.action = max(verdict.action, action)
     cleared.row_findings = verdict.findings
+    if not verdict.action:
+        return
     cleared.action = max(cleared.action, verdict.action)
     if verdict.visible and cleared.refusal is None:
         cleared.refusal = RejectReason.LIMIT_EXCEEDED
@@ -123,10 +125,15 @@ def debit_now(
 
 def deliver(working: WorkingSet, credit: Credit) -> None:
     """Add a credit that `Controls.admit` has accepted to its account's balance."""
+    add_to_balance(working, credit)
+    working.controls.delivered(credit)
+
+
+def add_to_balance(working: WorkingSet, credit: Credit) -> None:
+    """Add a credit that `Controls.admit_now` has accepted to its account's balance."""
     creditor = present(working.accounts[credit.creditor], "a payee's account does not exist")
     creditor.set_balance(credit.asset, creditor.balance(credit.asset) + credit.amount_minor)
     working.changed[credit.creditor] = creditor
-    working.controls.delivered(credit)
 
 
 def is_debit_stopped(

@@ -352,7 +352,7 @@ def _decide(working: WorkingSet, checked: CheckedTransaction, contracts: _Contra
         return outcomes.ID_TAKEN
     if payer.began and working.level.instructions:
         pending = pending_key(payer.participant, transaction.account, transaction.id)
-        if record_at(working, pending) is not None:
+        if working.record(pending) is not None and record_at(working, pending) is not None:
             return outcomes.ID_TAKEN
     taken[key] = checked.digest
     return contracts[type(transaction)](working, transaction, payer)

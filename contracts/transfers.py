@@ -13,7 +13,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.clearance import clear_debit, debit_now, deliver
+from tallystick.contracts.clearance import add_to_balance, clear_debit, debit_now
 from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.fraud_score import apply_fraud_score
 from tallystick.contracts.holds import hold, hold_for_review
@@ -49,16 +49,20 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
-    controlled = working.level.controls
+    controlled, own = working.level.controls, None
     if controlled:
+        # Building a profile starts its counters, so the order of these lookups affects the state.
         profiles = working.controls.profiles
-        if profiles[transaction.account, code] or profiles[transaction.creditor, code]:
+        own = profiles[transaction.account, code]
+        first = own or profiles[transaction.creditor, code]
+        if first is not None and first.is_active:
             return _pay_under_controls(working, transaction, debtor)
 
     hour = working.hour
     window = debtor.window(code) or Window(hour, 0, 0)
+    sent_minor = window.sent_minor(hour) + (0 if own is None else own.deferred_minor())
     limits = working.rules.get((code, debtor.tier), NO_LIMITS)
-    findings, reason = working.judge(limits, amount_minor, window.sent_minor(hour))
+    findings, reason = working.judge(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
         findings, reason = apply_fraud_score(
             working, transaction, limits.score, limits.people, findings, reason
@@ -72,6 +76,8 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     balance_minor = debtor.balance(code)
     if balance_minor < amount_minor:
         return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
+    if own is not None and (payee := profiles[transaction.creditor, code]) and payee.is_active:
+        return _pay_under_controls(working, transaction, debtor)
 
     debtor.set_balance(code, balance_minor - amount_minor)
     debtor.set_window(code, window.with_payment(hour, amount_minor))
@@ -97,9 +103,9 @@ def _pay_under_controls(
         made = hold(working, transaction, debtor)
         if made.status == Status.HELD:
             working.controls.full_profile(name, code).count_held(attempt)
-    elif working.controls.admit((credit,), digest):
+    elif working.controls.admit_now(credit, digest):
         debit_now(working, name, debtor, code, attempt)
-        deliver(working, credit)
+        add_to_balance(working, credit)
         made = outcomes.SETTLED
     else:
         made = outcomes.DECLINED

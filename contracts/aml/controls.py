@@ -9,11 +9,20 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, Protocol
 
+from msgspec import Struct
+
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.counters import SPANS
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, Rule, judge_rows, rules_in
+from tallystick.contracts.aml.profile import (
+    STOPS_CREDITS,
+    Profile,
+    Rule,
+    all_pass,
+    judge_rows,
+    rules_in,
+)
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.network.proofs.control_records import (
     CONTROLS,
@@ -33,11 +42,13 @@ POLICIES_CACHED: Final = 512
 class AccountFacts(Protocol):
     """The fields of an account that controls depend on."""
 
-    participant: int
-    tier: int
-    seed: bytes
-
-    def balance(self, code: str) -> int: ...
+    @property
+    def participant(self) -> int: ...
+    @property
+    def tier(self) -> int: ...
+    @property
+    def seed(self) -> bytes: ...
+    def balance(self, code: str, /) -> int: ...
 
 
 class LedgerView(Protocol):
@@ -52,7 +63,7 @@ class LedgerView(Protocol):
     def record(self, key: bytes) -> bytes | None: ...
 
 
-class Credit(NamedTuple):
+class Credit(Struct, frozen=True, gc=False):
     """Money that is about to reach an account."""
 
     debtor: bytes
@@ -170,6 +181,25 @@ class Controls:
         for profile, finding in reports:
             profile.own.record_incoming(finding)
         return True
+
+    def admit_now(self, credit: Credit, digest: bytes) -> bool:
+        """Admit a payment's only credit, which the caller adds to the balance immediately.
+
+        This equals `admit` followed by `delivered`, and is faster if no row is exceeded.
+        """
+        profile = self.profiles[credit.creditor, credit.asset]
+        if profile is None:
+            return True
+        attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
+        if not profile.flags and all_pass(profile.incoming, attempt):
+            for tally in profile.received:
+                tally.amount_minor += credit.amount_minor
+                tally.payments += 1
+            return True
+        is_admitted = self.admit((credit,), digest)
+        if is_admitted:
+            self.delivered(credit)
+        return is_admitted
 
     def delivered(self, credit: Credit) -> None:
         """Record that an admitted credit is now part of its account's balance."""

@@ -4,8 +4,8 @@ A profile is built when a block first needs it, so that further payments only co
 `tallystick.contracts.aml.controls` builds profiles and combines both sides of a payment.
 """
 
-from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from collections.abc import Iterable
+from typing import Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -37,7 +37,7 @@ _SENT, _RECEIVED, _HELD, _DEFERRED = map(int, Flow)
 _DAY: Final = SPANS[Period.DAY]
 
 
-class Rule(NamedTuple):
+class Rule(Struct, frozen=True):
     """A limit row, with everything about it that does not depend on the account."""
 
     row: LimitRow
@@ -91,7 +91,7 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "asset", "bank", "blocked_minor", "customer", "flags", "incoming", "name", "outgoing", "own", "received", "sent")  # fmt: skip
+    __slots__ = ("_around", "_deferred_before", "asset", "bank", "blocked_minor", "customer", "flags", "incoming", "is_active", "name", "outgoing", "own", "received", "sent")  # fmt: skip
 
     def __init__(
         self,
@@ -115,19 +115,28 @@ class Profile:
             observer = rule.measure.observer(self, rule.row, rule.source is Source.NETWORK)
             (self.incoming if rule.measure.incoming else self.outgoing).append((rule, observer))
         self.sent, self.received = self._counted(_SENT), self._counted(_RECEIVED)
+        self.is_active = bool(
+            self.flags or self.outgoing or self.incoming or self.sent or self.received
+        )
+        """False if nothing checks or counts a payment, as for an account that only reserves."""
+        self._deferred_before: int | None = None
 
     def _states(self) -> tuple[ControlState, ...]:
         return (self.own,) if self.customer is None else (self.own, self.customer)
 
     def _counted(self, flow: int) -> list[Tally]:
-        found = [each.tallies.get((self.asset, flow)) for each in self._states()]
-        return [each for each in found if each is not None and each.rings]
+        key, found = (self.asset, flow), []
+        for state in self._states():
+            tally = state.tallies.get(key)
+            if tally is not None and tally.rings:
+                found.append(tally)
+        return found
 
     def state_of(self, row: LimitRow) -> ControlState:
         """Return the controls in which a row counts. An unlinked account is its own customer."""
         return self.customer if row.per_customer and self.customer is not None else self.own
 
-    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Callable[[], int]:
+    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Observer:
         """See `Inputs.total`.
 
         Held payments count, or releases could exceed a cap. They do not count for a row that holds,
@@ -141,8 +150,10 @@ class Profile:
             held = state.tally(self.asset, _HELD)
             stored += held.stored(span, time_ms)[of_payments]
         if of_payments:
-            return lambda: stored + tally.payments + held.payments
-        return lambda: stored + tally.amount_minor + held.amount_minor
+            return lambda attempt: stored + tally.payments + held.payments + attempt.legs
+        return lambda attempt: (
+            stored + tally.amount_minor + held.amount_minor + attempt.amount_minor
+        )
 
     def holdings(self, row: LimitRow, payer: bytes) -> tuple[int, bool]:
         """See `Inputs.holdings`."""
@@ -158,7 +169,9 @@ class Profile:
         tally = self.own.tallies.get((self.asset, _DEFERRED))
         if tally is None:
             return 0
-        total_minor = tally.stored(_DAY, self._around.time_ms)[0] + tally.amount_minor
+        if self._deferred_before is None:
+            self._deferred_before = tally.stored(_DAY, self._around.time_ms)[0]
+        total_minor = self._deferred_before + tally.amount_minor
         # Drop an expired ring, or one authorization would leave a record for ever.
         self.own.dirty |= not total_minor
         return total_minor
@@ -166,7 +179,8 @@ class Profile:
     def count_sent(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits."""
         for tally in self.sent:
-            _add(tally, attempt)
+            tally.amount_minor += attempt.amount_minor
+            tally.payments += attempt.legs
 
     def count_deferred(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
@@ -189,10 +203,20 @@ def _add(tally: Tally, attempt: Attempt) -> None:
     tally.payments += attempt.legs
 
 
+def all_pass(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> bool:
+    """Return whether every row has its input and is within its threshold, without findings."""
+    for rule, observe in checks:
+        observed = observe(attempt)
+        if observed is None or observed + rule.measure.trips_at_threshold > rule.row.threshold:
+            return False
+    return True
+
+
 def judge_rows(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> RowVerdict:
     """Evaluate every row for a payment. A finding's headroom assumes that the payment settles."""
     verdict = RowVerdict([])
-    for (row, measure, _, stored, number, unit, window_s), observe in checks:
+    for rule, observe in checks:
+        row, measure = rule.row, rule.measure
         observed, threshold = observe(attempt), row.threshold
         if observed is None:
             observed, outcome, headroom = MISSING, row.if_missing, 0
@@ -204,6 +228,16 @@ def judge_rows(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> Row
             verdict.blocks_amount |= measure.blocks_amount and outcome == REJECT
         if outcome > verdict.action:
             verdict.action = outcome
-        found = number, stored.height, outcome, unit, window_s, observed, threshold, headroom
-        verdict.findings.append(found)
+        verdict.findings.append(
+            (
+                rule.number,
+                rule.stored.height,
+                outcome,
+                rule.unit,
+                rule.window_s,
+                observed,
+                threshold,
+                headroom,
+            )
+        )
     return verdict

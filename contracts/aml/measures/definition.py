@@ -36,9 +36,9 @@ Observer: TypeAlias = Callable[[Attempt], int | None]
 class Inputs(Protocol):
     """The ledger data about one account and asset that a measure can observe."""
 
-    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Callable[[], int]:
-        """Return a function that gives the flow's total so far in the row's period: in minor units,
-        or as the number of payments.
+    def total(self, row: LimitRow, flow: int, of_payments: bool) -> Observer:
+        """Return an observer of the flow's total in the row's period, including the payment: in
+        minor units, or as the number of payments.
         """
 
     def holdings(self, row: LimitRow, payer: bytes) -> tuple[int, bool]:

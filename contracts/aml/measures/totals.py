@@ -19,13 +19,11 @@ from tallystick.network.wire.transactions.controls import LimitRow, Period
 def _amount(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
     if row.period == Period.PAYMENT:
         return lambda attempt: attempt.amount_minor
-    so_far = inputs.total(row, flow, False)
-    return lambda attempt: so_far() + attempt.amount_minor
+    return inputs.total(row, flow, False)
 
 
 def _count(flow: Flow, inputs: Inputs, row: LimitRow, _: bool) -> Observer:
-    so_far = inputs.total(row, flow, True)
-    return lambda attempt: so_far() + attempt.legs
+    return inputs.total(row, flow, True)
 
 
 def _total(number: int, flow: Flow, unit: Unit) -> Measure:

@@ -1,8 +1,9 @@
 """Reads the certified state's records other than accounts, and decides which stay in memory.
 
 A record that does not exist never costs a database read, because the state map, which is in memory,
-lists every key. Payments look up absent controls records so often that a filter precedes the map.
-Both are rebuilt from the database at startup, so they are correct after a restore, join or repair.
+lists every key. Payments look up absent controls and pending records so often that a filter
+precedes the map. Both are rebuilt from the database at startup, so they are correct after a
+restore, join or repair.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -30,6 +31,7 @@ RECENT_MAX: Final = 16_384
 RECENT_BYTES_MAX: Final = 2_048
 """Size of the largest controls record that is cached, which bounds the cache at 32 MB."""
 
+_FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
 _MANY: Final = WAITING, ATTESTED, PENDING, DEAL, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
@@ -41,7 +43,7 @@ _WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 class Records:
     """Cached read access to the certified state records of one ledger."""
 
-    __slots__ = ("_controls", "_map", "_recent", "_row", "cached", "may_need_assessments")
+    __slots__ = ("_filter", "_map", "_recent", "_row", "cached", "may_need_assessments")
 
     def __init__(self, row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
         """Create an empty cache. `row` reads a certified database row, durable or not."""
@@ -51,8 +53,8 @@ class Records:
         """The records written since startup, of the kinds whose number is bounded."""
         self._recent: dict[bytes, bytes] = {}
         """Recently written controls records, oldest first."""
-        self._controls = KeyFilter()
-        """The keys of all accounts' controls records."""
+        self._filter = KeyFilter()
+        """The keys of all records under `_FILTERED`."""
         self.may_need_assessments = False
         """Whether any limit row has needed an attestation since startup."""
 
@@ -61,23 +63,23 @@ class Records:
         found = self._recent.get(key) or self.cached.get(key)
         if found is not None:
             return found
-        if key.startswith(CONTROLS) and not self._controls.may_contain(key):
+        if key.startswith(_FILTERED) and not self._filter.may_contain(key):
             return None
         return self._row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
 
     def loaded(self, key: bytes, value: bytes) -> None:
         """Index a record that was found in the database at startup."""
-        if key.startswith(CONTROLS):
-            self._controls.add(key)
+        if key.startswith(_FILTERED):
+            self._filter.add(key)
         self.note_rows(((key, value),))
 
     def update(self, changed: Mapping[bytes, bytes | None]) -> None:
         """Apply a final block's changes to the caches. None means that a record was deleted."""
         recent = self._recent
         for key, value in changed.items():
+            if recent.pop(key, None) is None and key.startswith(_FILTERED):
+                self._filter.add(key)
             if key.startswith(_COUNTED):
-                if recent.pop(key, None) is None and key.startswith(CONTROLS):
-                    self._controls.add(key)
                 if value is not None and len(value) <= RECENT_BYTES_MAX:
                     recent[key] = value
             elif value is None:
