@@ -73,6 +73,7 @@ nav:
       - guides/iso20022-gateway.md
       - guides/review-held-payments.md
       - guides/change-limits.md
+      - guides/aml-controls.md
       - guides/fraud-scoring.md
       - guides/monitoring-rules.md
       - guides/sanctions-screening.md
