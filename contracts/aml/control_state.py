@@ -48,7 +48,7 @@ class ControlState:
         A ring keeps counting after its limit row is removed. Otherwise a short change of tier would
         reset a total.
         """
-        tally = self.tally(asset, flow)
+        tally = self.tallies.get((asset, flow)) or self.tally(asset, flow)
         if bucket_ms not in tally.rings:
             tally.rings[bucket_ms] = Counter(asset, flow, bucket_ms, time_ms, ())
             self.dirty = True

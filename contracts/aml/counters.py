@@ -89,7 +89,9 @@ class Tally:
                     payments += buckets[-1][2]
                     buckets = buckets[:-1]
                 buckets += ((now, _saturated(amount_minor), payments),)
-            yield Counter(ring.asset, ring.flow, bucket_ms, ring.since_ms, buckets)
+            if buckets is not ring.buckets:
+                ring = Counter(ring.asset, ring.flow, bucket_ms, ring.since_ms, buckets)
+            yield ring
 
 
 def _saturated(amount_minor: int) -> int:

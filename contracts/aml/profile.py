@@ -34,6 +34,8 @@ STOPS_DEBITS: Final = int(RestrictionFlag.NO_DEBITS | RestrictionFlag.CLOSED)
 STOPS_CREDITS: Final = int(RestrictionFlag.NO_CREDITS | RestrictionFlag.CLOSED)
 
 _SENT, _RECEIVED, _HELD, _DEFERRED = map(int, Flow)
+_NETWORK: Final = Source.NETWORK
+_NEVER_HELD: Final = Tally()
 _DAY: Final = SPANS[Period.DAY]
 
 
@@ -47,6 +49,12 @@ class Rule(Struct, frozen=True):
     number: int
     unit: int
     window_s: int
+    ring: tuple[int, int] | None
+    """The flow and bucket length of the counter that the row reads, if it has a rolling period."""
+
+
+Check: TypeAlias = tuple[Rule, Observer]
+"""A rule with its observer for one account."""
 
 
 def rules_in(source: Source, stored: StoredLimitSet | None) -> tuple[Rule, ...]:
@@ -62,9 +70,15 @@ def rules_in(source: Source, stored: StoredLimitSet | None) -> tuple[Rule, ...]:
             rule_number(source, row),
             int(MEASURES[row.measure].unit),
             SPANS[row.period].seconds if row.period else 0,
+            _ring_of(row),
         )
         for row in stored.rows
     )
+
+
+def _ring_of(row: LimitRow) -> tuple[int, int] | None:
+    flow = MEASURES[row.measure].flow
+    return (int(flow), SPANS[row.period].bucket_ms) if row.period and flow is not None else None
 
 
 class Surroundings(Protocol):
@@ -91,7 +105,7 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "_deferred_before", "asset", "bank", "blocked_minor", "customer", "flags", "incoming", "is_active", "name", "outgoing", "own", "received", "sent")  # fmt: skip
+    __slots__ = ("_around", "_deferred_before", "_incoming", "_outgoing", "_rules", "asset", "bank", "blocked_minor", "customer", "flags", "is_active", "name", "own", "received", "sent")  # fmt: skip
 
     def __init__(
         self,
@@ -99,7 +113,7 @@ class Profile:
         place: tuple[int, bytes, str],
         own: ControlState,
         customer: ControlState | None,
-        rules: Iterable[Rule],
+        rules: tuple[Rule, ...],
     ) -> None:
         """Bind `rules` to the account and asset in `place`: (bank, account id, asset code)."""
         self._around = around
@@ -109,17 +123,37 @@ class Profile:
         for each in own.restrictions + (customer.restrictions if customer else ()):
             self.flags |= each.flags
             self.blocked_minor += each.amount_minor if each.asset == self.asset else 0
-        self.outgoing: list[tuple[Rule, Observer]] = []
-        self.incoming: list[tuple[Rule, Observer]] = []
+        self._rules = rules
+        self._outgoing: list[Check] | None = None
+        self._incoming: list[Check] | None = None
         for rule in rules:
-            observer = rule.measure.observer(self, rule.row, rule.source is Source.NETWORK)
-            (self.incoming if rule.measure.incoming else self.outgoing).append((rule, observer))
+            if rule.ring is not None:
+                self.state_of(rule.row).start_ring(self.asset, *rule.ring, around.time_ms)
         self.sent, self.received = self._counted(_SENT), self._counted(_RECEIVED)
-        self.is_active = bool(
-            self.flags or self.outgoing or self.incoming or self.sent or self.received
-        )
+        self.is_active = bool(self.flags or rules or self.sent or self.received)
         """False if nothing checks or counts a payment, as for an account that only reserves."""
         self._deferred_before: int | None = None
+
+    @property
+    def outgoing(self) -> list[Check]:
+        """The rows on sending, bound on first use. Most accounts use one side in a block."""
+        if self._outgoing is None:
+            self._outgoing = self._bound(incoming=False)
+        return self._outgoing
+
+    @property
+    def incoming(self) -> list[Check]:
+        """The rows on receiving, bound on first use."""
+        if self._incoming is None:
+            self._incoming = self._bound(incoming=True)
+        return self._incoming
+
+    def _bound(self, incoming: bool) -> list[Check]:
+        return [
+            (rule, rule.measure.observer(self, rule.row, rule.source is _NETWORK))
+            for rule in self._rules
+            if rule.measure.incoming is incoming
+        ]
 
     def _states(self) -> tuple[ControlState, ...]:
         return (self.own,) if self.customer is None else (self.own, self.customer)
@@ -143,12 +177,12 @@ class Profile:
         or one large payment would send every small one to review.
         """
         state, span, time_ms = self.state_of(row), SPANS[row.period], self._around.time_ms
-        tally = state.start_ring(self.asset, int(flow), span.bucket_ms, time_ms)
+        tally = state.tallies[self.asset, flow]
         stored = tally.stored(span, time_ms)[of_payments]
-        held = Tally()
+        held = _NEVER_HELD
         if flow == _SENT and row.action != HOLD:
             held = state.tally(self.asset, _HELD)
-            stored += held.stored(span, time_ms)[of_payments]
+            stored += held.stored(span, time_ms)[of_payments] if held.rings else 0
         if of_payments:
             return lambda attempt: stored + tally.payments + held.payments + attempt.legs
         return lambda attempt: (
@@ -203,7 +237,7 @@ def _add(tally: Tally, attempt: Attempt) -> None:
     tally.payments += attempt.legs
 
 
-def all_pass(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> bool:
+def all_pass(checks: Iterable[Check], attempt: Attempt) -> bool:
     """Return whether every row has its input and is within its threshold, without findings."""
     for rule, observe in checks:
         observed = observe(attempt)
@@ -212,7 +246,7 @@ def all_pass(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> bool:
     return True
 
 
-def judge_rows(checks: Iterable[tuple[Rule, Observer]], attempt: Attempt) -> RowVerdict:
+def judge_rows(checks: Iterable[Check], attempt: Attempt) -> RowVerdict:
     """Evaluate every row for a payment. A finding's headroom assumes that the payment settles."""
     verdict = RowVerdict([])
     for rule, observe in checks:
