@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from demos import fraud, holds, iso, ledger, services, settlement, upgrade
+from demos import controls, fraud, holds, iso, ledger, services, settlement, upgrade
 from demos.display import DemoConsole
 from localnet.network import ScriptError
 
@@ -31,6 +31,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "waiting": (
         "hold payments for manual review; release, deny or let them expire",
         holds.play,
+    ),
+    "controls": (
+        "limit a customer across accounts, freeze them, enforce a court order",
+        controls.play,
     ),
     "iso": (
         "exchange ISO 20022 messages, crash a gateway, erase a customer",

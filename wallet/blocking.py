@@ -180,6 +180,7 @@ class BlockingWallet:
     # Restrictions and customers
     controls = _blocking(Wallet.controls)
     review_change = _blocking(Wallet.review_change)
+    replay_change = _blocking(Wallet.replay_change)
     check_endorsement = _blocking(Wallet.check_endorsement)
     restrict = _blocking(Wallet.restrict)
     lift = _blocking(Wallet.lift)

@@ -7,22 +7,18 @@ much she can still send.
 """
 
 import argparse
-import json
 import re
-import shlex
-import subprocess
 import time
 from dataclasses import dataclass, field
 from typing import Any
 
 from demos.browser import Browser, texts
+from demos.customers import BANK, GOVERNOR, CustomerDemo, Facts
 from demos.display import DemoConsole
-from demos.network import DemoSetup, Terminal, run_demo
+from demos.network import DemoSetup, run_demo
 from localnet.load import Load
-from localnet.network import BOOKS, LocalNetwork, ScriptError, tallystick
+from localnet.network import BOOKS, LocalNetwork
 
-GOVERNOR = ("--as", "central-bank")
-BANK = ("--as", "bank-a")
 WINDOW_S = 5
 """The length of an expiry window. It is short so that a payment expires during the demo."""
 EXPIRY_S = 10
@@ -39,8 +35,6 @@ people_decide = "50,000.00"
 
 LABELS = {"let go": "released", "refused": "denied", "lapsed": "not reviewed"}
 """Labels for the printed summary, where they differ from the keys of the `--json` output."""
-
-Facts = dict[str, Any]
 
 
 def play(stage: DemoConsole, options: argparse.Namespace) -> int:
@@ -71,21 +65,11 @@ def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
 
 
 @dataclass
-class HeldPaymentsDemo:
+class HeldPaymentsDemo(CustomerDemo):
     """The steps of the held payments demo at bank-a, and the state that they share."""
 
-    stage: DemoConsole
-    network: LocalNetwork
-    facts: Facts = field(default_factory=dict)
-    accounts: dict[str, str] = field(default_factory=dict)
-    """The accounts of Alice and of the compliance desk, which reviews alongside the bank's root
-    account.
-    """
     waiting: dict[str, dict[str, Any]] = field(default_factory=dict)
     """The identifiers of each held payment, keyed by its intended outcome."""
-
-    def __post_init__(self) -> None:
-        self.terminal = Terminal(self.stage, self.network.folder)
 
     def raise_level(self) -> bool:
         self.stage.chapter(
@@ -107,11 +91,7 @@ class HeldPaymentsDemo:
         alongside the bank.
         """
         for name in ("alice", "desk"):
-            made = self.json(
-                "keys", "new", f"{name}.json", "--fast", "--password-file", self.password(name)
-            )
-            opened = self.json("account", "open", "--key", made["public_key"], "--tier", "1", *BANK)
-            self.accounts[name] = opened["opened"]
+            self.open_account(name)
         self.json("issue", self.accounts["alice"], "100000.00", "USD", *GOVERNOR)
         named = self.json(
             "waiting", "appoint", self.accounts["desk"], "--two-above", "USD=5000.00", *BANK
@@ -179,59 +159,11 @@ class HeldPaymentsDemo:
 
     # -- helpers --
 
-    def json(self, *words: str) -> Facts:
-        """Print a command as a user would type it, run it with `--json`, and return the parsed
-        output.
-        """
-        self.stage.command(f"tallystick {shlex.join(words)}")
-        found = self.ask(*words)
-        why = f": {found['detail']}" if "detail" in found else ""
-        self.stage.quote(f"{found.get('outcome') or found.get('public_key')}{why}")
-        return found
-
-    def ask(self, *words: str) -> Facts:
-        """Run a command silently and return its JSON output. Raise `ScriptError` if it reports an
-        error or prints no JSON.
-        """
-        run = subprocess.run(
-            tallystick(*words, "--json"),
-            cwd=self.network.folder,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        try:
-            found: Facts = json.loads(run.stdout)
-        except ValueError:
-            raise ScriptError(run.stdout + run.stderr) from None
-        if "error" in found:
-            raise ScriptError(str(found["error"]))
-        return found
-
     def state(self, name: str) -> str:
         """Return the current outcome of a held payment, according to its receipt."""
         names = self.waiting[name]
         outcome: str = self.ask("receipt", "show", names["account"], names["id"], *BANK)["outcome"]
         return outcome
-
-    def by(self, name: str) -> tuple[str, ...]:
-        """Return the CLI options with which a customer of bank-a signs."""
-        return (
-            "--keystore", f"{name}.json", "--password-file", self.password(name),
-            "--account", self.accounts[name], "--token-file", "tokens/bank-a.jwt",
-        )  # fmt: skip
-
-    def password(self, name: str) -> str:
-        path = self.network.folder / f"{name}.password"
-        if not path.exists():
-            path.write_text(f"{name}'s own words\n")
-            path.chmod(0o600)
-        return path.name
-
-    def root(self, bank: str) -> str:
-        entries = self.network.document["participants"]
-        found: str = next(each["root_account"] for each in entries if each["name"] == bank)
-        return found
 
     def page(self, payment: Facts) -> list[str]:
         """Return the paragraphs of the explanation on a payment's web page."""

@@ -1,10 +1,13 @@
 """`Wallet` methods that read an account's controls and explain a change to its approver."""
 
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
 from tallystick.wallet.argument_checks import account_from
 from tallystick.wallet.core.change_description import Names, describe_change
+from tallystick.wallet.errors import NotSent
+from tallystick.wallet.history.limit_replay import LimitReplay
 from tallystick.wallet.reads.controls import AccountControls, read_controls
 
 
@@ -57,3 +60,29 @@ class ControlQueriesMixin(GovernanceMixin):
         )
         sentences = describe_change(change, self.terms, Names(self.network.genesis), now)
         return PlannedChange(change, tuple(sentences))
+
+    async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
+        """Report which past payments a change of limit rows would have treated differently.
+
+        The books service computes the result, which is not verified. It covers only the accounts
+        that the token may read.
+
+        Args:
+            planned: The result of `plan_change` or `review_change`.
+            days: The number of past days to replay, from 1 to 92.
+
+        Returns:
+            The totals by result, and the first of the affected payments.
+
+        Raises:
+            NotSent: The change has no limit rows.
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this data.
+            Unreachable: The books service did not respond.
+        """
+        self._check_open()
+        change = planned.transaction
+        if not (isinstance(change, ChangePolicy) and change.limit_sets):
+            detail = "the change has no rules; `tallystick rules replay` tests [[limit]] tables"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        return await self.books.replay(change, days)

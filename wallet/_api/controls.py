@@ -294,8 +294,9 @@ class ControlsMixin(ControlQueriesMixin):
         """Assign or vacate a role of the wallet's bank. The wallet must use the root account.
 
         Args:
-            role: "attester", which attests to scores and screening results, or "limit-author",
-                which must endorse every change to the bank's limits.
+            role: "attester", which attests to scores and screening results; "limit-author",
+                which must endorse every change to the bank's limits; or "settlement-account", from
+                which the bank pays for its customers.
             holder: An account of the bank, or None to vacate the role.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
@@ -309,7 +310,7 @@ class ControlsMixin(ControlQueriesMixin):
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
         if role not in control_builder.BANK_ROLES:
-            known = " and ".join(control_builder.BANK_ROLES)
+            known = ", ".join(control_builder.BANK_ROLES)
             raise NotSent(RejectReason.UNKNOWN_ROLE, f"a bank's roles are {known}, not {role!r}")
         bank = (await self.balance()).participant
         current = await self._value(f"bank-role/{bank}/{role}", ROLE)

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.wallet.cli.change_replay import DAYS, Days, replay_document, replay_lines
 from tallystick.wallet.cli.governance import describe_transaction_change
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import (
     HERE,
     TIMEOUT_S,
     As,
+    Holder,
     Json,
     Keystore,
     Network,
@@ -34,6 +36,7 @@ from tallystick.wallet.cli.output import (
 )
 from tallystick.wallet.cli.submission import send
 from tallystick.wallet.cli.wallet_factory import WalletOptions
+from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -95,9 +98,51 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core import approvals
 
-        return await wallet.send(approvals.finished(_read(file, wallet)), timeout_s=timeout)
+        signed = approvals.finished(_read(file, wallet))
+        await wallet.check_endorsement(signed)
+        return await wallet.send(signed, timeout_s=timeout)
 
     send(reader, call, json, key=False)
+
+
+@app.command()
+@grouped
+def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
+    """Endorse a change of limits as its author, or a seizure as its cosigner.
+
+    The endorsement is a transaction of your own account. Another account must sign the file.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        transaction = _read(file, wallet).transaction
+        words = list(describe_transaction_change(transaction, wallet.terms, wallet.network.genesis))
+        if not words:
+            raise BadFile(f"{file} needs no endorsement", hint="Use `tallystick approval sign`.")
+        typer.echo("\n".join(map(escape_controls, words)), err=json)
+        return await wallet.endorse(transaction, timeout_s=timeout)
+
+    send(holder, call, json)
+
+
+@app.command()
+@grouped
+def review(file: File, reader: Reader, days: Days = DAYS, json: Json = False) -> None:
+    """Show a change next to the current values, and replay it on past payments."""
+    from tallystick.network.wire.transactions import Change, ChangePolicy
+
+    async def call(wallet: "Wallet") -> dict[str, Any]:
+        change = _read(file, wallet).transaction
+        if not isinstance(change, Change | ChangePolicy):
+            raise BadFile(f"{file} is not a change", hint="Use `tallystick approval show`.")
+        planned = await wallet.review_change(change)
+        return {"sentences": planned.sentences} | await replay_document(wallet, planned, days)
+
+    with reporting_errors(json):
+        found = reader.run(call, key=False)
+        if json:
+            show_json(found)
+        else:
+            typer.echo("\n".join(map(escape_controls, (*found["sentences"], *replay_lines(found)))))
 
 
 def _read(file: Path, wallet: "Wallet") -> "Approval":
@@ -128,8 +173,8 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         show_json({"transaction": fields} | ({"sentences": words} if words else {}) | said)
         return
     if words:
-        for listed in ("limits", "tiers", "assets", "roles"):
-            del fields[listed]
+        for listed in ("limits", "tiers", "assets", "roles", "limit_sets", "changes"):
+            fields.pop(listed, None)
         typer.echo("\n".join(map(escape_controls, words)) + "\n")
     if "decides" in fields:
         del fields["verdict"]  # the numeric form of "decides"

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.cli.change_replay import DAYS, Days, replay_document, replay_lines
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.output import escape_controls, show_json
 from tallystick.wallet.cli.submission import Sending
@@ -41,6 +42,10 @@ def change(
             "--dry-run", help="Show what would change, without signing or sending anything."
         ),
     ] = False,
+    replay: Annotated[
+        bool, typer.Option("--replay", help="Also show what the rules would have done in the past.")
+    ] = False,
+    days: Days = DAYS,
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     *,
     sender: Sending,
@@ -49,24 +54,26 @@ def change(
 
     Shows what would change, and for whom, before signing. The account that holds the relevant role
     must sign. If that account requires several signatures, pass `--approvals FILE` and have each
-    signer run `approval sign FILE`.
+    signer run `approval sign FILE`. A bank's rules and roles are signed by the bank.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
         planned = await wallet.plan_change(file, id=sender.id)
+        past = await replay_document(wallet, planned, days) if replay else {}
         if dry_run and sender.json:
             account = planned.transaction.account.hex()
-            show_json({"dry_run": True, "account": account, "sentences": planned.sentences})
+            show_json({"dry_run": True, "account": account, "sentences": planned.sentences} | past)
             raise typer.Exit
-        for sentence in planned.sentences:
+        for sentence in (*planned.sentences, *(replay_lines(past) if past else ())):
             typer.echo(escape_controls(sentence), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
             raise typer.Exit
-        if sender.who.approvals is None:
-            await _check_signer(wallet, planned)
-            if not yes:
-                _ask()
+        if sender.who.approvals is not None:  # signing writes the approval file
+            return await wallet.send(wallet.sign(planned.transaction))
+        await _check_signer(wallet, planned)
+        if not yes:
+            _ask()
         return await wallet.change(planned, timeout_s=sender.timeout_s)
 
     sender.send(call)
@@ -118,11 +125,14 @@ def _ask() -> None:
 def describe_transaction_change(
     transaction: "Transaction", terms: "Terms", genesis: "Genesis"
 ) -> Iterator[str]:
-    """Yield sentences that describe a `Change` transaction. Yield nothing for other transaction
-    types.
+    """Yield sentences that describe a governance change or a control. Yield nothing for other
+    transaction types.
     """
-    from tallystick.network.wire.transactions import Change
+    from tallystick.network.wire import transactions as kinds
+    from tallystick.wallet.cli.control_output import describe_control
     from tallystick.wallet.core.change_description import Names, describe_change
 
-    if isinstance(transaction, Change):
+    if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, Names(genesis))
+    elif isinstance(transaction, kinds.LinkCustomer | kinds.Restrict | kinds.Seize):
+        yield from describe_control(transaction, terms)

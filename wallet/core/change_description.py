@@ -18,6 +18,7 @@ from tallystick.network.proofs.governance_records import (
     LIMIT_AUTHOR,
     SCORES_OFF,
     SERVICES,
+    SETTLEMENT_ACCOUNT,
     SUCCESSOR,
     Limit,
     RoleRecord,
@@ -55,6 +56,7 @@ DUTIES: Final = {
     FREEZE_AUTHORITY: "restricts any account and seizes its money under a legal order",
     LIMIT_AUTHOR: "must endorse every change of limits before another account approves it",
     ATTESTER: "attests to the bank's fraud scores, screening and monitoring results",
+    SETTLEMENT_ACCOUNT: "pays for many customers, so a screening hit blocks only that payment",
     **dict.fromkeys(
         SERVICES.values(), "is the approved service for this type of attestation: {subject}"
     ),

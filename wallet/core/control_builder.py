@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Final, TypeVar, cast
 
-from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR
+from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -33,7 +33,7 @@ T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
 
 CUSTOMER_KEY_BYTES: Final = 32
 
-BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR)
+BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT)
 
 NO_FLAGS: Final = RestrictionFlag(0)
 ALL_FLAGS: Final = ~NO_FLAGS
@@ -153,6 +153,13 @@ def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
 
     Letter case, character width and white space are ignored, because an account can never move to
     another customer. Leading zeros and punctuation are significant.
+
+    Args:
+        key: The bank's 32-byte secret key. `tallystick controls new-key` writes one in hex.
+        customer_number: The bank's own identifier for the customer.
+
+    Returns:
+        The pseudonym, for `Wallet.link_customer`.
 
     Raises:
         NotSent: The key is not 32 bytes long, or the customer number is empty.

@@ -1,0 +1,197 @@
+"""The controls of protocol level 4 on a running network, through the SDK and the CLI."""
+
+import asyncio
+import json
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from string import Template
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from tallystick import LocalSigner, RestrictionFlag
+from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.outcomes import Expired, Interim, Rejected
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet import cli
+from tallystick.wallet.blocking import BlockingWallet
+from tallystick.wallet.cli import protocol_upgrade
+from tallystick.wallet.errors import Denied, NotSent
+
+GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
+REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
+
+APP = typer.Typer()
+cli.mount(APP)
+APP.add_typer(protocol_upgrade.app, name="level")
+
+
+def run(*words: str) -> str:
+    done = CliRunner().invoke(APP, words, catch_exceptions=False)
+    return f"exit {done.exit_code}\n{done.output}"
+
+
+def customer(net: RunningNetwork, bank: str = "bank-a", tier: int = 1) -> BlockingWallet:
+    """Open a funded account, and connect with a token that is bound to it."""
+    key = LocalSigner.generate()
+    account = net.open_account(bank, key, tier)
+    net.fund(account, "5000.00")
+    return BlockingWallet.connect(net.file, key, account, net.account_token(bank, account))
+
+
+def reason_of(outcome: object) -> RejectReason | None:
+    return outcome.reason if isinstance(outcome, Rejected) else None
+
+
+@pytest.fixture
+def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path / "net", members=1) as network:
+        monkeypatch.chdir(network.folder)
+        yield network
+
+
+@pytest.mark.slow
+def test_the_guide_does_what_it_says(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    net.start_books()
+    names = {"SHOP": net.account("bank-b").hex()}
+    Path("own.password").write_text("correct horse\n")
+    for name in ("CHECKING", "SAVINGS", "DESK", "BLOCKED"):
+        signs = f"{name}.json --password-file own.password"
+        made = json.loads(run(*f"keys new {signs} --fast --json".split()).partition("\n")[2])
+        words = f"account open --key {made['public_key']} --tier 1 --as bank-a --json"
+        names[name] = json.loads(run(*words.split()).partition("\n")[2])["opened"]
+        net.fund(names[name], "5000.00")
+        Path(f"{name}.jwt").write_text(net.account_token("bank-a", names[name]))
+        names[f"AS_{name}"] = f"--keystore {signs} --account {names[name]} -t {name}.jwt"
+    Path("order.pdf").write_bytes(b"%PDF order 17")
+    page = GUIDE.read_text("utf-8")
+    for file, text in re.findall(r"```toml (\S+)\n(.*?)```", page, re.DOTALL):
+        Path(file).write_text(Template(text).substitute(names))
+    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
+        for step in block.split("$ tallystick ")[1:]:
+            command, *shown = step.strip().split("\n")
+            said = " ".join(run(*shlex.split(Template(command).substitute(names))).split())
+            code = {"rejected:": 1, "interim": 3}.get(shown[0].split()[0] if shown else "", 0)
+            assert said.startswith(f"exit {code}"), f"{command}: {said}"
+            missing = [each for each in shown if each != "…" and " ".join(each.split()) not in said]
+            assert not missing, f"{command}: {said}"
+            if "$AS_CHECKING" in command or "$AS_SAVINGS" in command:
+                assert not re.search("Bank rule|Restriction|confidential", said), said
+            if command.startswith("waiting list"):
+                names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", said)[0]
+    with net.blocking_wallet("bank-a") as bank:
+        assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
+
+
+def test_after_the_upgrade_no_kind_of_payment_escapes_the_score_rule(net: RunningNetwork) -> None:
+    net.raise_level()
+    scored = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
+    shop = net.account("bank-b")
+    with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
+        assert governor.change({"limit": [{"asset": "USD", "tier": 1} | scored]})
+        with pytest.raises(NotSent, match="requires protocol level 4"):
+            governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
+        said = run("level", "raise", "--latest", "--as", "central-bank")
+        assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
+        printed = run("controls", "gaps", "--as", "central-bank").partition("\n")[2]
+        assert "USD, tier 1: from 75 %" in printed
+        assert printed in said
+        Path("close.toml").write_text(printed)
+        assert governor.change("close.toml")
+        assert "[[limit]]" not in run("controls", "gaps", "--as", "central-bank")
+        held = payer.pay(shop, "90.00", "USD", may_wait=True)
+        assert isinstance(held, Interim)
+        with net.blocking_wallet("bank-a") as bank:
+            assert bank.deny(held)
+        assert reason_of(payer.pay(shop, "90.00", "USD")) is RejectReason.DECLINED
+        Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
+        assert governor.change({"limit": [{"asset": "USD", "tier": 3} | scored]})
+        net.fund(net.account("bank-a"), "100.00")
+        said = run("pay", "--file", "list.csv", "--as", "bank-a")
+        assert said.startswith("exit 1"), said
+        assert "DECLINED" in said
+
+
+def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    shop = net.account("bank-b")
+    with net.blocking_wallet("bank-a") as bank, customer(net) as author, customer(net) as payer:
+        assert bank.assign_bank_role("limit-author", author.account)
+        row = {"asset": "USD", "account": payer.account.hex(), "measure": "amount sent"}
+        row |= {"per": "week", "action": "reject"}
+        visible = row | {"threshold": "300", "visible": True}
+        plan = bank.plan_change({"bank_rule": [visible, row | {"per": "day", "threshold": "200"}]})
+        with pytest.raises(NotSent, match="must endorse"):
+            bank.change(plan)
+        assert author.endorse(plan)
+        assert bank.change(plan), "the missing endorsement did not use up the id"
+
+        assert payer.pay(shop, "150.00", "USD")
+        assert reason_of(payer.pay(shop, "100.00", "USD")) is RejectReason.DECLINED
+        assert reason_of(payer.pay(shop, "200.00", "USD")) is RejectReason.LIMIT_EXCEEDED
+        before = payer.limits()
+        assert [(each.period, str(each.used)) for each in before.rules] == [("week", "150.00")]
+        assert str(before.assets["USD"].next_payment) == "150.00"
+        seen_by_bank = bank.limits(payer.account)
+        assert [bool(each.counted_since_ms) for each in seen_by_bank.rules] == [True, True]
+        assert seen_by_bank.assets == before.assets
+
+        assert bank.restrict(payer.account, RestrictionFlag.CLOSED)
+        assert (payer.limits().rules, payer.limits().assets) == (before.rules, before.assets)
+        assert [each.flags for each in bank.controls(payer.account).restrictions] == [8]
+        with pytest.raises(Denied):
+            payer.controls(payer.account)
+        assert reason_of(author.pay(payer.account, "1.00", "USD")) is RejectReason.DECLINED
+
+
+@pytest.mark.slow
+def test_a_payer_frees_an_overdue_hold_before_the_sweep(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
+        assert governor.change({"limit": [REVIEWED]})
+        held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
+        assert isinstance(held, Interim)
+        until_ms = decode(held.receipt.transaction).valid_until_ms
+        time.sleep(max(0.0, until_ms / 1_000 - time.time()) + 0.1)
+        while payer.balance().time_ms <= until_ms:
+            net.fund(governor.account, "0.01")
+        assert payer.balance().minor["USD"] == 4_100_00
+        assert payer.cancel(held)
+        assert payer.balance().minor["USD"] == 5_000_00
+        assert isinstance(payer.wait_for_outcome(held), Expired)
+
+
+@pytest.mark.slow
+def test_a_non_inclusion_proof_does_not_show_that_a_neighbour_was_held(tmp_path: Path) -> None:
+    with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
+        net.raise_to_latest_level()
+        with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
+            assert governor.change({"limit": [REVIEWED]})
+            held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
+            assert isinstance(held, Interim)
+        until_ms = decode(held.receipt.transaction).valid_until_ms
+        proof = asyncio.run(_neighbours(net, until_ms))
+    entries = [proof[side]["entry"] for side in ("before", "after") if proof.get(side)]
+    named = held.reference.account.hex() + held.reference.id.hex()
+    (flag,) = [each[168:170] for each in entries if each.startswith(named)]
+    assert flag != "03"
+
+
+async def _neighbours(net: RunningNetwork, until_ms: int) -> dict[str, dict[str, str]]:
+    """Return bank-b's non-inclusion proof for an unused id, once its window has closed."""
+    zeros = "00" * 32
+    path = f"/v1/absences/{net.account('bank-b').hex()}/{zeros}?digest={zeros}"
+    async with net.wallet("bank-b") as wallet, asyncio.timeout(60):
+        while True:
+            node = wallet.endpoints.nodes[0]
+            answer = await wallet.endpoints.call(node, "GET", f"{path}&valid_until_ms={until_ms}")
+            if answer.status == 200:
+                return dict(json.loads(answer.body))
+            await asyncio.sleep(0.25)
