@@ -6,6 +6,7 @@ the node halted, and the operator must read its diagnosis before restarting it.
 """
 
 from tallystick.cli.alert_commands import write_alarms
+from tallystick.cli.audit.commands import audit_app
 from tallystick.cli.books import books_app
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.cases import cases_app
@@ -49,6 +50,7 @@ fraud_app.add_typer(screening_app, name="screening")
 fraud_app.add_typer(monitoring_app, name="rules")
 
 __all__ = [
+    "audit_app",
     "books_app",
     "cases_app",
     "doctor",

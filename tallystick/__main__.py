@@ -84,6 +84,7 @@ def _mount_node() -> None:
     operator_cli.network_app.add_typer(protocol_upgrade.app, name="level")
     operator_cli.network_app.add_typer(operator_cli.edge_app, name="edge")
     operator_cli.network_app.command("alarms")(operator_cli.write_alarms)
+    app.add_typer(operator_cli.audit_app, name="audit")
     app.add_typer(operator_cli.books_app, name="books")
     app.add_typer(operator_cli.cases_app, name="cases")
     app.add_typer(operator_cli.fraud_app, name="fraud")

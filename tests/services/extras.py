@@ -91,7 +91,8 @@ class Installation:
             groups = declared()
             options = ["--resolution", "lowest-direct", *groups[""], *groups[extra]]
         else:
-            options = ["--constraints", ROOT / "requirements-dev.lock"]
+            locks = ("requirements-dev.lock", "requirements-ray.lock")
+            options = [f"--constraints={ROOT / name}" for name in locks]
         target = f"{wheel}[{extra}]" if extra else wheel
         checked(UV, "pip", "install", "--python", venv, *options, target, cwd=folder)
         variables = {name: text for name, text in os.environ.items() if "PYTHON" not in name}

@@ -118,6 +118,17 @@ def parquet(installed: Installation, _: RunningNetwork) -> None:
     )
 
 
+def audit(installed: Installation, network: RunningNetwork) -> None:
+    parquet(installed, network)
+    installed.python("import duckdb; assert duckdb.sql(\"from 'payments.parquet'\").fetchall()")
+    installed.import_all("cli.audit")
+
+
+def ray(installed: Installation, _: RunningNetwork) -> None:
+    assert "sound" in installed.run("audit", "replay", "--config", stopped_node(installed))
+    installed.import_all("node.maintenance.replay")
+
+
 def cache(installed: Installation, _: RunningNetwork) -> None:
     installed.python(
         "from pathlib import Path\n"
@@ -160,7 +171,7 @@ def web3(installed: Installation, _: RunningNetwork) -> None:
 
 SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wallet} | {
     each.__name__: each
-    for each in (node, books, events, fraud, charts, iso, parquet, cache, pkcs11, web3)
+    for each in (node, books, events, fraud, charts, iso, parquet, audit, ray, cache, pkcs11, web3)
 }
 
 

@@ -140,6 +140,7 @@ def test_requirements_are_locked_by_hash() -> None:
         ("requirements.lock", 40),
         ("requirements-dev.lock", 40),
         ("requirements-docs.lock", 20),
+        ("requirements-ray.lock", 10),
     ):
         text = (ROOT / name).read_text()
         pins = re.findall(r"^[a-z0-9][\w.-]*(?:\[[\w,]+\])?==", text, re.MULTILINE)

@@ -13,7 +13,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Governance": ("change", "issue", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),
-    "Auditors": ("receipt", "record", "checkpoint", "evidence"),
+    "Auditors": ("receipt", "record", "checkpoint", "evidence", "audit"),
 }  # fmt: skip
 """Command names by section heading, in display order. Add every new top-level command here."""
 

@@ -1,0 +1,1 @@
+"""The `tallystick audit` commands, for regulators and auditors."""
