@@ -50,11 +50,14 @@ def _expire_instruction(working: WorkingSet, key: bytes) -> None:
         working.delete(key)
 
 
-def settle_resolved(working: WorkingSet) -> list[ResolvedPayment]:
-    """Move the funds of the payments that the block ended, in order, and return their outcomes."""
+def settle_resolved(working: WorkingSet, first: int = 0) -> list[ResolvedPayment]:
+    """Move the funds of the payments that the block ended, in order, and return their outcomes.
+
+    The funds of the `first` payments have already moved.
+    """
     return [
         pending.move_funds(working, each)
         if isinstance(each, EndingInstruction)
         else holds.move_funds(working, each)
-        for each in working.ending
+        for each in working.ending[first:]
     ]

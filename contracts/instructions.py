@@ -16,6 +16,7 @@ from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.clearance import Clearance, clear_debit, debit_now, deliver
 from tallystick.contracts.deadlines import settle_by_passed
 from tallystick.contracts.outcomes import Decision, interim, rejected
+from tallystick.contracts.queues import admission
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import FINDINGS_MAX
 from tallystick.network.proofs.pending_records import PendingState
@@ -30,9 +31,12 @@ def instruct(working: WorkingSet, wish: Instruction, debtor: Account) -> Decisio
     """Settle an instruction, make it pending, or reject it without moving anything."""
     if settle_by_passed(wish.settle_by_ms, working.time_ms):
         return outcomes.EXPIRED
-    if wish.options & ~InstructionOption.MAY_HOLD.value:
+    is_timed = wish.options & ~InstructionOption.MAY_HOLD.value
+    if is_timed and not working.level.queues:
         return rejected(RejectReason.QUEUES_NOT_ENABLED)
     fault = _party_fault(working, wish)
+    if fault is None and is_timed:
+        fault = admission.timing_fault(working, wish)
     if fault is None and wish.counterparty is not None:
         fault = deals.commit_fault(working, wish)
     if fault is not None:
@@ -41,8 +45,18 @@ def instruct(working: WorkingSet, wish: Instruction, debtor: Account) -> Decisio
     cleared = _combined(
         [clear_debit(working, wish, debtor, *each, may_hold) for each in attempts.items()]
     )
-    reason = cleared.reason(may_hold)
-    made = rejected(reason) if reason else _proceed(working, wish, debtor, attempts, cleared.action)
+    waits_for = None
+    if wish.options & InstructionOption.MAY_QUEUE.value and cleared.refusal is None:
+        waits_for = admission.reason_to_queue(working, wish, debtor, cleared.funded)
+    if waits_for is not None and cleared.action >= HOLD:
+        # A payment cannot wait for a review and in the queue.
+        made = outcomes.DECLINED
+    elif waits_for is not None:
+        made = admission.enqueue(working, wish, debtor, attempts[wish.legs[0].asset], waits_for)
+    elif reason := cleared.reason(may_hold):
+        made = rejected(reason)
+    else:
+        made = _proceed(working, wish, debtor, attempts, cleared.action)
     return replace(made, findings=cleared.findings, row_findings=cleared.row_findings)
 
 

@@ -150,6 +150,10 @@ def _end(
     working.written[key] = PENDING_RECORD.encode(marker)
     if record.state == PendingState.COUNTERPARTY:
         working.delete(deal_key(instruction))
+    elif record.state == PendingState.QUEUED:
+        payer = present(working.accounts[instruction.account], "a queued payment has no payer")
+        queue = working.queues.edit(payer.participant, instruction.legs[0].asset)
+        queue.remove(instruction.account, instruction.id)
     digest, raw = TxDigest(record.digest), record.instruction
     ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
     working.ending.append(EndingInstruction(ended, record.reserved))

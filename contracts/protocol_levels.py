@@ -81,6 +81,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether limit rows and restrictions apply, and new holds expire through the expiry index."""
     instructions: bool = False
     """Whether a pending or recently ended instruction keeps its id in use."""
+    queues: bool = False
+    """Whether banks' payments can be queued, and netting runs at the end of each block."""
 
 
 _FIRST_KINDS: Final = (
@@ -170,6 +172,15 @@ _LEVEL_5: Final = replace(
     instructions=True,
 )
 
+_LEVEL_6: Final = replace(
+    _LEVEL_5,
+    number=6,
+    kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
+    records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
+    golden="",
+    queues=True,
+)
+
 LEVELS: Final = {
     each.number: each
     for each in (
@@ -209,6 +220,7 @@ LEVELS: Final = {
         _LEVEL_3,
         _LEVEL_4,
         _LEVEL_5,
+        _LEVEL_6,
     )
 }
 """All protocol levels that this release supports, by number."""

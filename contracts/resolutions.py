@@ -65,7 +65,9 @@ def resolve(working: WorkingSet, wish: Resolve, sender: Account) -> Decision:
         return _release(working, wish, sender, payer, found)
     if wish.action == ResolveAction.CANCEL and record.state == PendingState.CAPTURE:
         return rejected(RejectReason.NOT_CANCELLABLE)
-    pending.reject(working, found, *_ENDS[wish.action])
+    cause, reason = _ENDS[wish.action]
+    is_queued = record.state == PendingState.QUEUED
+    pending.reject(working, found, cause, RejectReason.REVOKED if is_queued else reason)
     return outcomes.SETTLED
 
 

@@ -24,6 +24,7 @@ from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.deadlines import id_reserved_ms, reserved_since_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
+from tallystick.contracts.queues.book import QueueBook
 from tallystick.network.proofs.hold_records import WaitingRecord
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
@@ -379,6 +380,16 @@ class PendingResolution(Struct, frozen=True, gc=False):
     """The `Cause` that resolved the payment, as a number."""
 
 
+class PassReport(Struct, frozen=True, gc=False):
+    """What one netting pass did. It is for metrics, and not part of the state."""
+
+    asset: str
+    steps: int
+    settled: int
+    unsettled: int
+    """The number of queued payments that the pass rejected or expired."""
+
+
 @dataclass(frozen=True, slots=True)
 class BlockResult:
     """All state changes and outcomes of a block, in execution order."""
@@ -413,8 +424,10 @@ class BlockResult:
     """The held payments that this block resolved, in outcome order.
 
     Their funds move in this order after all of the block's transactions. A consumer that applies
-    the outcomes sequentially therefore computes correct, non-negative balances.
+    the outcomes sequentially therefore computes correct, non-negative balances. The payments of
+    a netting pass come last and move as one step, so their credits must be applied first.
     """
+    passes: Sequence[PassReport] = ()
 
 
 class WorkingAccounts(dict[bytes, Account | None]):
@@ -500,6 +513,8 @@ class WorkingSet:
         """The pending payments that this block has ended so far."""
         self.controls = Controls(self, partial(assess, self))
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
+        self.queues = QueueBook(state.record, block.time_ms)
+        """The banks' queues and the calendars. Use only if `level.queues` is set."""
 
     def versions(self) -> list[tuple[Account | None, Account]]:
         """Return (before, after) for each changed account. `before` is None for a new account."""

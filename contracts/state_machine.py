@@ -38,6 +38,10 @@ from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.pending import record_at
 from tallystick.contracts.policy import change_policy, link_customer
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, level_in
+from tallystick.contracts.queues.calendars import extend_day, set_calendar
+from tallystick.contracts.queues.checks import check_queues
+from tallystick.contracts.queues.management import manage_queue
+from tallystick.contracts.queues.schedule import run_passes
 from tallystick.contracts.receipt_leaves import LEAVES, leaves_of_ended
 from tallystick.contracts.replay_protection import HeldPaymentExpiry, consume, window_records
 from tallystick.contracts.resolutions import resolve
@@ -65,8 +69,10 @@ from tallystick.network.wire.transactions import (
     ChangeMembers,
     ChangePolicy,
     Decide,
+    ExtendDay,
     Instruction,
     LinkCustomer,
+    ManageQueue,
     OpenAccount,
     Payment,
     RaiseLevel,
@@ -74,6 +80,7 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    SetCalendar,
     Transaction,
     Transfer,
 )
@@ -131,6 +138,9 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "instruction": instruct,
     "resolve": resolve,
     "redeem": redeem,
+    "manage_queue": manage_queue,
+    "set_calendar": set_calendar,
+    "extend_day": extend_day,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -210,8 +220,10 @@ def _new_keys(transaction: Transaction) -> int:
     if isinstance(transaction, Instruction):
         # The sender also pays for the end of a pending instruction, which any account can cause.
         return 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(transaction.legs)
-    if isinstance(transaction, Resolve):
+    if isinstance(transaction, Resolve | ManageQueue | ExtendDay):
         return 2 * WORK_PAYMENT_ENDS
+    if isinstance(transaction, SetCalendar):
+        return 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(transaction.days)
     if isinstance(transaction, Appoint):
         return WORK_RECORD * (len(transaction.deciders) + len(transaction.two_above))
     return 0
@@ -305,6 +317,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
     if level.controls:
         expire_overdue(working, entries_max)
     ended = settle_resolved(working)
+    passes = run_passes(working, block) if level.queues else []
+    ended += settle_resolved(working, len(ended))
     records = working.records()
     working.controls.close()
     records.update(windows)
@@ -322,6 +336,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         next_members=None if working.membership is None else working.membership.voting(),
         rekeyed=tuple(working.rekeyed),
         ended=tuple(ended),
+        passes=passes,
     )
     check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
     interim = [
@@ -333,6 +348,8 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         check_reserved(state, result)
     if level.instructions:
         check_legs(state, block, result)
+    if level.queues:
+        check_queues(state, result)
     return result
 
 

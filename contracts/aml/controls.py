@@ -201,6 +201,23 @@ class Controls:
             self.delivered(credit)
         return is_admitted
 
+    def refused_among(self, payments: Sequence[tuple[Credit, bytes]]) -> list[int]:
+        """Return the positions of the (credit, digest) pairs that their payees refuse.
+
+        Only the refusals are recorded. `admit` then accepts any of the others, in the same order.
+        """
+        refused, accepted = [], []
+        for at, (credit, digest) in enumerate(payments):
+            profile = self.profiles[credit.creditor, credit.asset]
+            if profile is None or self._accepts(profile, credit, digest, []):
+                self._count(credit, 1)
+                accepted.append(credit)
+            else:
+                refused.append(at)
+        for credit in accepted:
+            self._count(credit, -1)
+        return refused
+
     def delivered(self, credit: Credit) -> None:
         """Record that an admitted credit is now part of its account's balance."""
         self._promised[credit.creditor, credit.asset] -= credit.amount_minor

@@ -26,7 +26,7 @@ FORMAT: Final = "tallystick/record"
 
 _NAME: Final = re.compile(
     r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
-    r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from"
+    r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|calendar/[A-Z][A-Z0-9]{2,11}"
 )
 _BANK_NAME: Final = re.compile(
     r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
@@ -43,6 +43,7 @@ _CUSTOMER: Final = b"customer/"
 _OF_A_BANK: Final = {
     APPOINTED: re.compile(""),
     b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
+    b"queue/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"bank-role/": re.compile("[a-z-]{1,24}"),
     _CUSTOMER: re.compile("[0-9a-f]{64}"),
 }
@@ -76,7 +77,7 @@ def key_of(name: str) -> bytes:
     Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
     `rules` and `members`, where ID is 40 hex digits. From protocol level 4, there are also
     `limits/CODE`, `bank-limits/BANK/CODE`, `bank-role/BANK/NAME`, `customer/BANK/PSEUDONYM` (64
-    hex digits) and `controls-from`.
+    hex digits) and `controls-from`. Level 6 adds `queue/BANK/CODE` and `calendar/CODE`.
     """
     if (key := _bank_key_of(name)) is not None:
         return key

@@ -40,6 +40,20 @@ LEGS_MAX = 16
 PENDING_MS_MAX = 30 * 86_400_000
 """How long after its ordering deadline an instruction can stay pending: 30 days."""
 
+QUEUE_PAYMENTS_MAX = 1_000
+"""The maximum payments in one bank's queue for one asset. A full queue's record has 115 kB."""
+
+QUEUE_ACCOUNTS_MAX = 4
+"""The maximum accounts with payments in one queue: the root account, the bank's settlement account
+and two former ones.
+"""
+
+CALENDAR_DAYS_MAX = 128
+"""The maximum business days in one calendar change: about half a year, which needs 5.4 kB."""
+
+CLOSE_OFFSET_DAYS_MAX = 7
+"""How far from its date a business day can close. It catches instants in the wrong unit."""
+
 LIMIT_ROWS_MAX = 8
 """The maximum limit rows in one set. An account has a set from the network, its bank and itself."""
 

@@ -30,9 +30,11 @@ from tallystick.network.wire.transactions import (
     ChangeMembers,
     ChangePolicy,
     Decide,
+    ExtendDay,
     Instruction,
     Issue,
     LinkCustomer,
+    ManageQueue,
     OpenAccount,
     Payment,
     RaiseLevel,
@@ -41,6 +43,7 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    SetCalendar,
     Transaction,
     Transfer,
 )
@@ -61,6 +64,12 @@ _COMMON: Final[tuple[Field, ...]] = (
     ("bytes32", "id"),
     ("uint64", "validUntilMs"),
     ("bytes32", "payloadRoot"),
+)
+
+_CLOSING: Final[tuple[Field, ...]] = (
+    ("uint64", "customerCutoffMs"),
+    ("uint64", "interbankCutoffMs"),
+    ("uint64", "closeMs"),
 )
 
 TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
@@ -190,6 +199,27 @@ TYPES: Final[dict[type[Transaction], tuple[Field, ...]]] = {
         ("string", "asset"),
         ("uint64", "amountMinor"),
     ),
+    ManageQueue: (
+        *_COMMON,
+        ("address", "payer"),
+        ("bytes32", "paymentId"),
+        ("bytes32", "payment"),
+        ("uint8", "action"),
+        ("uint8", "priority"),
+    ),
+    SetCalendar: (
+        *_COMMON,
+        ("string", "asset"),
+        ("BusinessDay[]", "days"),
+        ("bytes32", "replaces"),
+    ),
+    ExtendDay: (
+        *_COMMON,
+        ("string", "asset"),
+        ("uint32", "date"),
+        *_CLOSING,
+        ("address", "cosigner"),
+    ),
 }
 """The signed fields of each transaction type: all but `chain` (in the domain) and the
 signatures.
@@ -264,6 +294,7 @@ _PARTS: Final[dict[str, tuple[Field, ...]]] = {
         ("string", "asset"),
         ("uint64", "amountMinor"),
     ),
+    "BusinessDay": (("uint32", "date"), ("uint64", "openMs"), *_CLOSING),
 }
 """The struct types that are nested in transactions."""
 

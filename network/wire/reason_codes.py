@@ -447,10 +447,59 @@ class RejectReason(Enum):
         "The network's protocol level does not support queued or timed payments yet.",
     )
     REVOKED = _outcome(
-        240, "REVOKED", "The payer's bank removed the payment from its queue. No money moved."
+        240,
+        "REVOKED",
+        "The payer's bank removed the payment from its queue, or replaced the keys that signed it. "
+        "No money moved.",
     )
     NOT_FUNDED = _outcome(
         241, "NOT_FUNDED", "The payment was still queued at its deadline. No money moved."
+    )
+    QUEUE_FULL = _outcome(
+        242,
+        "QUEUE_FULL",
+        "The bank's queue for this asset is full (1,000 payments, from at most 4 accounts). Add "
+        "funds or cancel queued payments, then pay again with a new id.",
+    )
+    AFTER_CUSTOMER_CUTOFF = _outcome(
+        243,
+        "AFTER_CUSTOMER_CUTOFF",
+        "The customer cut-off of the business day has passed. Pay again on the next business day.",
+    )
+    AFTER_INTERBANK_CUTOFF = _outcome(
+        244,
+        "AFTER_INTERBANK_CUTOFF",
+        "The interbank cut-off of the business day has passed. Pay again on the next business day.",
+    )
+    BUSINESS_DAY_CLOSED = _outcome(
+        245,
+        "BUSINESS_DAY_CLOSED",
+        "No business day is open for this asset. Pay again after the opening, or give an earliest "
+        "time within a business day.",
+    )
+    UNSETTLED_AT_CLOSE = _outcome(
+        246,
+        "UNSETTLED_AT_CLOSE",
+        "The payment was still queued when the business day closed. No money moved.",
+    )
+    CALENDAR_CONFLICT = _outcome(
+        247,
+        "CALENDAR_CONFLICT",
+        "The change conflicts with the asset's calendar. A day that is open can only be extended, "
+        "a day that has closed cannot be changed, and days cannot overlap.",
+    )
+    AWAITING_EARLIEST_TIME = _outcome(
+        248, "AWAITING_EARLIEST_TIME", "The payment is queued until its earliest settlement time."
+    )
+    BEHIND_IN_QUEUE = _outcome(
+        249,
+        "BEHIND_IN_QUEUE",
+        "The payment is queued behind an urgent or high-priority payment of the same account.",
+    )
+    NOT_A_SETTLEMENT_ACCOUNT = _outcome(
+        250,
+        "NOT_A_SETTLEMENT_ACCOUNT",
+        "Only a bank's root account or settlement account can send a payment with an earliest time.",
     )
 
     @property

@@ -59,6 +59,11 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "a payment can be held for review for up to 30 days, and an issuer can redeem its units",
         "apps built on an earlier release cannot verify the new payments: upgrade payees first",
     ),
+    6: (
+        "a bank's payment without funds can wait in a queue, and is netted against other payments",
+        "an asset can have a business day with cut-offs, which apply only to such payments",
+        "upgrade gateways and the books service first; apps that only pay are not affected",
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 

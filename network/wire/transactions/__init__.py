@@ -5,8 +5,8 @@ its signatures (`witnesses`). The sender signs the EIP-712 digest
 (`tallystick.network.wire.eip712`), which covers every field except the signatures; the chain is
 part of the EIP-712 domain. Permissions and balances are checked in `tallystick.contracts`.
 
-The modules `governance`, `controls` and `instructions` define further types. Type number 13 is
-never assigned, because the published receipt vectors use it as an example of an unknown type.
+The modules `governance`, `controls`, `instructions` and `queues` define further types. Type number
+13 is never assigned, because the published receipt vectors use it as an example of an unknown type.
 """
 
 from enum import IntEnum
@@ -50,6 +50,7 @@ from tallystick.network.wire.transactions.governance import (
     NewTier,
 )
 from tallystick.network.wire.transactions.instructions import Instruction, Leg, Redeem, Resolve
+from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 
 __all__ = [
     "KINDS",
@@ -69,6 +70,7 @@ __all__ = [
     "ChangePolicy",
     "Decide",
     "Envelope",
+    "ExtendDay",
     "Height",
     "IdBytes",
     "Instruction",
@@ -77,6 +79,7 @@ __all__ = [
     "Lane",
     "Leg",
     "LinkCustomer",
+    "ManageQueue",
     "MemberId",
     "MovesMoney",
     "NewAsset",
@@ -94,6 +97,7 @@ __all__ = [
     "Restrict",
     "Ruling",
     "Seize",
+    "SetCalendar",
     "SignatureBytes",
     "Subject",
     "TimeMs",
@@ -366,6 +370,9 @@ Transaction: TypeAlias = (
     | Instruction
     | Resolve
     | Redeem
+    | ManageQueue
+    | SetCalendar
+    | ExtendDay
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment
@@ -391,6 +398,9 @@ KINDS: tuple[type[Transaction], ...] = (
     Instruction,
     Resolve,
     Redeem,
+    ManageQueue,
+    SetCalendar,
+    ExtendDay,
 )
 
 

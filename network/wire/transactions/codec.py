@@ -63,6 +63,9 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
     18: "INSTRUCTION",
     19: "RESOLVE",
     20: "REDEEM",
+    21: "MANAGE_QUEUE",
+    22: "SET_CALENDAR",
+    23: "EXTEND_DAY",
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 

@@ -20,9 +20,11 @@ from tallystick.network.wire.transactions import (
     ChangeMembers,
     ChangePolicy,
     Decide,
+    ExtendDay,
     Instruction,
     Issue,
     LinkCustomer,
+    ManageQueue,
     OpenAccount,
     Payment,
     RaiseLevel,
@@ -31,11 +33,13 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    SetCalendar,
     Transaction,
     Transfer,
 )
 from tallystick.network.wire.transactions.controls import controls_fault
 from tallystick.network.wire.transactions.instructions import instruction_fault
+from tallystick.network.wire.transactions.queues import queues_fault
 
 _OfAnAsset: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
 """A constant, so that `isinstance` does not rebuild the union for every payment."""
@@ -150,6 +154,8 @@ def field_fault(transaction: Transaction) -> str | None:
         return controls_fault(transaction)
     if isinstance(transaction, Instruction):
         return instruction_fault(transaction)
+    if isinstance(transaction, ManageQueue | SetCalendar | ExtendDay):
+        return queues_fault(transaction)
     if isinstance(transaction, Appoint):
         return _appointment_fault(transaction)
     if isinstance(transaction, Attest):

@@ -1,0 +1,141 @@
+"""One block's view of the queues and calendars.
+
+A queue is decoded at most once per block and written once, by `schedule`. Every operation on
+one payment takes constant time after that.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import Final
+
+from tallystick.network.proofs.business_calendar import (
+    CALENDAR_RECORD,
+    NO_CALENDAR,
+    CalendarRecord,
+    calendar_key,
+)
+from tallystick.network.proofs.queue_records import (
+    NEVER_MS,
+    QUEUE_RECORD,
+    QueuedDebtor,
+    QueueEntry,
+    queue_key,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Priority
+
+_FRONT_FIRST: Final = (Priority.URGENT, Priority.HIGH, Priority.NORMAL)
+
+
+class BankQueue:
+    """One bank's queue in one asset, which a block is changing."""
+
+    def __init__(self, entries: Sequence[QueueEntry], time_ms: int) -> None:
+        self._time_ms = time_ms
+        self._lanes: list[OrderedDict[bytes, QueueEntry]] = [OrderedDict() for _ in Priority]
+        self._payments: Counter[bytes] = Counter()
+        self._due: Counter[tuple[bytes, int]] = Counter()
+        """The number of urgent and of high payments that can settle now, by debtor."""
+        for entry in entries:
+            self.add(entry)
+
+    def entries(self) -> tuple[QueueEntry, ...]:
+        """Return the payments, front first."""
+        return tuple([entry for each in _FRONT_FIRST for entry in self._lanes[each].values()])
+
+    def has_room(self, debtor: bytes) -> bool:
+        """Return whether the account can queue one more payment."""
+        accounts = {debtor, *(+self._payments)}
+        is_full = self._payments.total() >= bounds.QUEUE_PAYMENTS_MAX
+        return not is_full and len(accounts) <= bounds.QUEUE_ACCOUNTS_MAX
+
+    def blocks(self, debtor: bytes, priority: int) -> bool:
+        """Return whether a new payment must wait behind an urgent or high one of its debtor."""
+        ahead = range(max(priority, Priority.HIGH), len(Priority))
+        return any(self._due[debtor, each] for each in ahead)
+
+    def add(self, entry: QueueEntry, at_front: bool = False) -> None:
+        """Put a payment behind, or ahead of, the others of its priority."""
+        lane, key = self._lanes[entry.priority], entry.debtor + entry.id
+        lane[key] = entry
+        if at_front:
+            lane.move_to_end(key, last=False)
+        self._count(entry, 1)
+
+    def get(self, debtor: bytes, id_: bytes) -> QueueEntry:
+        """Return a payment that is known to be queued."""
+        key = debtor + id_
+        found = next((lane[key] for lane in self._lanes if key in lane), None)
+        return present(found, "a queued payment is missing from its bank's queue")
+
+    def update(self, entry: QueueEntry) -> None:
+        """Replace a payment's entry in place. Its priority and times must be the same."""
+        self._lanes[entry.priority][entry.debtor + entry.id] = entry
+
+    def remove(self, debtor: bytes, id_: bytes) -> None:
+        """Take out a payment that is known to be queued."""
+        entry = self.get(debtor, id_)
+        del self._lanes[entry.priority][debtor + id_]
+        self._count(entry, -1)
+
+    def _count(self, entry: QueueEntry, change: int) -> None:
+        self._payments[entry.debtor] += change
+        if entry.priority and entry.from_ms <= self._time_ms <= entry.settle_by_ms:
+            self._due[entry.debtor, entry.priority] += change
+
+
+class QueueBook:
+    """The queues and calendars during one block."""
+
+    def __init__(self, parent_record: Callable[[bytes], bytes | None], time_ms: int) -> None:
+        self._read = parent_record
+        self._time_ms = time_ms
+        self._stored: dict[tuple[int, str], tuple[QueueEntry, ...]] = {}
+        self._opened: dict[tuple[int, str], BankQueue] = {}
+        self.changed: dict[str, set[int]] = {}
+        """The banks whose queue has changed, by asset code."""
+        self.calendars: dict[str, CalendarRecord] = {}
+        """The calendars that this block has changed, by asset code."""
+
+    def entries(self, bank: int, asset: str) -> tuple[QueueEntry, ...]:
+        """Return a queue's payments, front first."""
+        place = bank, asset
+        if place in self._opened:
+            return self._opened[place].entries()
+        if place not in self._stored:
+            value = self._read(queue_key(bank, asset))
+            self._stored[place] = () if value is None else QUEUE_RECORD.decode_own(value).entries
+        return self._stored[place]
+
+    def view(self, bank: int, asset: str) -> BankQueue:
+        """Return a queue that the caller does not change."""
+        if (bank, asset) not in self._opened:
+            self._opened[bank, asset] = BankQueue(self.entries(bank, asset), self._time_ms)
+        return self._opened[bank, asset]
+
+    def edit(self, bank: int, asset: str) -> BankQueue:
+        """Return a queue that the caller changes."""
+        self.changed.setdefault(asset, set()).add(bank)
+        return self.view(bank, asset)
+
+    def calendar(self, asset: str) -> CalendarRecord:
+        """Return an asset's calendar, or `NO_CALENDAR`."""
+        return self.calendars.get(asset) or _calendar_in(self._read(calendar_key(asset)))
+
+    def debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
+        """Summarize a queue by account."""
+        entries, now_ms, rows = self.entries(bank, asset), self._time_ms, []
+        for name in sorted({entry.debtor for entry in entries}):
+            own = [entry for entry in entries if entry.debtor == name]
+            starts = [entry.from_ms for entry in own]
+            overdue_ms = min(NEVER_MS, min([entry.settle_by_ms for entry in own]) + 1)
+            wake_ms = min([overdue_ms, *(each for each in starts if each > now_ms)])
+            rows.append(QueuedDebtor(bank, name, len(own), min(starts), wake_ms))
+        return rows
+
+
+@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
+def _calendar_in(value: bytes | None) -> CalendarRecord:
+    return NO_CALENDAR if value is None else CALENDAR_RECORD.decode_own(value)

@@ -1,0 +1,76 @@
+"""Limits what one netting pass reads, so that no bank's queue can crowd out the others.
+
+If the queues are too long for one pass, later passes rotate through the banks and through each
+queue's normal payments. The front of a queue is always a candidate.
+"""
+
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from tallystick.network.proofs.queue_records import QueueEntry
+
+_BANK_STEPS: Final = 16
+_ENTRIES_PER_STEP: Final = 2
+
+
+class Reading(NamedTuple):
+    """The banks whose queues one pass reads."""
+
+    banks: list[int]
+    steps: int
+    next_bank: int
+    ends_round: bool
+    """Whether the bank with the highest number is among them."""
+
+
+def banks_to_read(depths: Mapping[int, int], next_bank: int, steps_max: int) -> Reading:
+    """Return as many banks as `steps_max` allows, but at least one, starting at `next_bank`.
+
+    `depths` has the number of queued payments of each bank.
+    """
+    ordered = sorted(depths)
+    start = bisect_left(ordered, next_bank)
+    banks: list[int] = []
+    steps = 0
+    for bank in ordered[start:] + ordered[:start]:
+        cost = _BANK_STEPS + depths[bank] // _ENTRIES_PER_STEP
+        if banks and steps + cost > steps_max:
+            return Reading(banks, steps, bank, ordered[-1] in banks)
+        banks.append(bank)
+        steps += cost
+    return Reading(ordered, steps, 0, True)
+
+
+def share_out(
+    queues: Sequence[Sequence[QueueEntry]], candidates_max: int, round_: int
+) -> tuple[list[QueueEntry], int]:
+    """Return an equal share of each debtor's due payments. What a short queue leaves is shared too.
+
+    Also returns how many rounds it takes until every payment has been a candidate.
+    """
+    count = len(queues)
+    parts: list[Sequence[QueueEntry]] = [()] * count
+    rounds, left = 1, candidates_max
+    by_length = sorted(range(count), key=lambda at: (len(queues[at]), (at - round_) % count))
+    for served, at in enumerate(by_length):
+        parts[at], needed = _part(queues[at], left // (count - served), round_)
+        left -= len(parts[at])
+        rounds = max(rounds, needed)
+    return [entry for part in parts for entry in part], rounds
+
+
+def _part(queue: Sequence[QueueEntry], share: int, round_: int) -> tuple[Sequence[QueueEntry], int]:
+    """Return `share` payments: half from the front, and half from a window that moves each round.
+
+    There is no window if it could skip an urgent or high payment.
+    """
+    if len(queue) <= share:
+        return queue, 1
+    width = share // 2
+    front = share - width
+    if not width or queue[front].priority:
+        return queue[:share], 2
+    windows = -(-(len(queue) - front) // width)
+    start = front + round_ % windows * width
+    return [*queue[:front], *queue[start : start + width]], windows

@@ -1,0 +1,169 @@
+"""One pass over an asset's queues: it ends what can no longer settle, and nets the rest.
+
+The payments that settle are adjacent in the block's outcomes and move their funds as one step.
+`tallystick.contracts.queues.schedule` decides when a pass runs.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts import pending
+from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.authorization import meets_threshold
+from tallystick.contracts.clearance import is_debit_stopped
+from tallystick.contracts.pending import Pending
+from tallystick.contracts.queues import netting
+from tallystick.contracts.queues.admission import key_fingerprint
+from tallystick.contracts.queues.candidates import banks_to_read, share_out
+from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation
+from tallystick.contracts.state import Account, WorkingSet
+from tallystick.network.proofs.pending_records import pending_key
+from tallystick.network.proofs.queue_records import NettingRecord, QueueEntry
+from tallystick.network.proofs.receipts import Cause
+from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.reason_codes import RejectReason
+
+_READING_SHARE: Final = 4
+"""Reading the queues can take one in this many of a pass's steps."""
+_REPAIR_STEPS: Final = 3
+"""The steps per candidate that are set aside for removing payments that a payee refuses."""
+
+
+class NettingPass:
+    """A pass over one asset. The attributes describe what it has done so far.
+
+    Steps count the work of choosing. Ending a payment is limited by `outcomes_max` instead, and its
+    sender was charged for it when it was queued.
+    """
+
+    def __init__(
+        self,
+        working: WorkingSet,
+        asset: str,
+        record: NettingRecord,
+        steps_max: int,
+        outcomes_max: int,
+    ) -> None:
+        self._working, self._asset, self._record = working, asset, record
+        self._steps_max, self._room = steps_max, outcomes_max
+        depths: Counter[int] = Counter()
+        for row in record.debtors:
+            depths[row.bank] += row.payments
+        self.reading = banks_to_read(depths, record.next_bank, steps_max // _READING_SHARE)
+        self.steps = self.reading.steps
+        self.settled = 0
+        self.rounds = 1
+        """The rounds that it takes until every payment has been a candidate."""
+        self.is_final = self._reads_all = len(self.reading.banks) == len(depths)
+        """Whether another pass over the same state is certain to do nothing."""
+
+    def net(self, due_ms: int) -> None:
+        """Settle a set of the payments that were due at `due_ms`."""
+        queues = [each for bank in self.reading.banks for each in self._due(bank, due_ms)]
+        steps_left = max(0, self._steps_max - self.steps)
+        candidates_max = min(self._room, steps_left // (STEPS_PER_PAYMENT + _REPAIR_STEPS))
+        entries, rounds = share_out(queues, candidates_max, self._record.round)
+        self.rounds = rounds + (not self._reads_all)
+        places = {name: at for at, name in enumerate(dict.fromkeys(e.debtor for e in entries))}
+        funds = [*map(self._spendable_minor, places), 0]
+        payments = [
+            Obligation(
+                places[e.debtor],
+                places.get(e.creditor, len(places)),
+                e.amount_minor,
+                e.priority > 0,
+            )
+            for e in entries
+        ]
+        choice = netting.choose(funds, payments, steps_left - _REPAIR_STEPS * len(entries))
+        self.steps += choice.steps
+        self.is_final &= choice.is_final and rounds == 1
+        chosen = choice.payments
+        found = {at: self._pending(entries[at]) for at in chosen}
+        refused = self._working.controls.refused_among(
+            [(self._credit(entries[at]), found[at].record.digest) for at in chosen]
+        )
+        if refused:
+            for at in refused:
+                self._reject(found.pop(chosen[at]), Cause.FUNDED, RejectReason.DECLINED)
+            self.steps += _REPAIR_STEPS * len(chosen)
+            self.is_final = False
+            chosen = netting.covered_part(funds, payments, found)
+        self._settle([(entries[at], found[at]) for at in chosen])
+
+    def reject_leftovers(self, closed_ms: int) -> None:
+        """Reject the payments that were due before the close at `closed_ms`."""
+        for bank in self.reading.banks:
+            entries = self._working.queues.entries(bank, self._asset)
+            for entry in [each for each in entries if each.from_ms < closed_ms][: self._room]:
+                self._reject(
+                    self._pending(entry), Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE
+                )
+
+    def _due(self, bank: int, due_ms: int) -> list[list[QueueEntry]]:
+        """Return the payments that can settle, for each of a bank's accounts that may pay."""
+        working, queues = self._working, []
+        entries, now_ms = working.queues.entries(bank, self._asset), working.time_ms
+        for name in sorted({entry.debtor for entry in entries}):
+            keys = key_fingerprint(self._account(name))
+            due = [
+                entry
+                for entry in entries
+                if entry.debtor == name
+                and ((entry.keys == keys and now_ms <= entry.settle_by_ms) or self._keeps(entry))
+                and entry.from_ms <= due_ms
+            ]
+            balance_minor = self._account(name).balance(self._asset)
+            if due and not is_debit_stopped(working, name, self._asset, balance_minor, False):
+                queues.append(due)
+        return queues
+
+    def _keeps(self, entry: QueueEntry) -> bool:
+        """Check a payment that is overdue or whose debtor has new keys, and end it if necessary."""
+        if not self._room:
+            self.is_final = False
+            return False
+        found, debtor = self._pending(entry), self._account(entry.debtor)
+        if entry.settle_by_ms < self._working.time_ms:
+            self._room -= 1
+            pending.expire(self._working, found)
+            return False
+        if not meets_threshold(debtor, found.instruction.witnesses):
+            self._reject(found, Cause.CANCELLED, RejectReason.REVOKED)
+            return False
+        # This takes as long as an outcome, so it uses the same budget.
+        self._room -= 1
+        checked = replace(entry, keys=key_fingerprint(debtor))
+        self._working.queues.edit(debtor.participant, self._asset).update(checked)
+        return True
+
+    def _settle(self, chosen: Sequence[tuple[QueueEntry, Pending]]) -> None:
+        for entry, found in chosen:
+            admitted = self._working.controls.admit([self._credit(entry)], found.record.digest)
+            invariant(admitted, "a payee refused a part of a set of payments that it had accepted")
+            pending.settle(self._working, found, Cause.FUNDED, (entry.amount_minor,))
+        self.settled = len(chosen)
+        self._room -= len(chosen)
+
+    def _reject(self, found: Pending, cause: Cause, reason: RejectReason) -> None:
+        self._room -= 1
+        pending.reject(self._working, found, cause, reason)
+
+    def _spendable_minor(self, name: bytes) -> int:
+        profile = self._working.controls.profiles[name, self._asset]
+        blocked_minor = 0 if profile is None else profile.blocked_minor
+        return self._account(name).balance(self._asset) - blocked_minor
+
+    def _account(self, name: bytes) -> Account:
+        return present(self._working.accounts[name], "the payer of a queued payment is missing")
+
+    def _pending(self, entry: QueueEntry) -> Pending:
+        key = pending_key(self._account(entry.debtor).participant, entry.debtor, entry.id)
+        record = pending.record_at(self._working, key)
+        return pending.opened(key, present(record, "a queued payment has no pending record"))
+
+    def _credit(self, entry: QueueEntry) -> Credit:
+        return Credit(entry.debtor, entry.creditor, self._asset, entry.amount_minor)

@@ -1,0 +1,171 @@
+"""Decides which netting passes a block runs, and writes the queues back.
+
+This runs last in the block, on the balances that its transactions and expiries have left. A block
+nets one asset, and only if something has changed since that asset's last pass. The exception is
+the close of a business day: every asset that closes gets its last netting in the same block, and
+they share the budget.
+"""
+
+from functools import lru_cache
+from typing import Final
+
+from msgspec.structs import replace
+
+from tallystick.contracts.queues.netting_pass import NettingPass
+from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
+from tallystick.network.proofs.business_calendar import Phase
+from tallystick.network.proofs.queue_records import (
+    NETTING_RECORD,
+    QUEUE_RECORD,
+    QUEUED_ASSETS,
+    QUEUED_ASSETS_KEY,
+    NettingRecord,
+    QueuedAssets,
+    QueueRecord,
+    netting_key,
+    queue_key,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions import Restrict, Seize
+
+STEPS_MIN: Final = 4_000
+"""The least budget of a pass, so that a full queue can be read whatever `block_work_max` is."""
+
+IDLE_PAUSE_MS: Final = 1_000
+"""The pause after a pass that settled nothing."""
+
+STEPS_PER_PAUSE_MS: Final = 100
+"""After any other pass, the pause is about ten times its duration. Otherwise a bank could force a
+full pass in every block by letting one cent settle.
+"""
+
+_RESTRICTING: Final = frozenset((Restrict, Seize))
+
+
+def steps_max_of(block: BlockInput) -> int:
+    """Return a block's budget for netting: a quarter of its work limit, at four steps per unit."""
+    return max(STEPS_MIN, block.parameters.block_work_max)
+
+
+def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
+    """Run the passes that are due, and add the payments that they end to `working.ending`."""
+    listed = working.record(QUEUED_ASSETS_KEY)
+    if listed is None and not working.queues.changed:
+        return []
+    stored = () if listed is None else QUEUED_ASSETS.decode_own(listed).assets
+    restricts = not _RESTRICTING.isdisjoint([type(each.transaction) for each in block.transactions])
+    records = {
+        asset: _observe(working, asset, restricts)
+        for asset in sorted({*stored, *working.queues.changed})
+    }
+    reports, assets = [], _assets_to_pass(working, records)
+    for served, asset in enumerate(assets):
+        room = block.parameters.block_transactions_max - len(working.ending)
+        if room > 0:
+            budget = steps_max_of(block) // len(assets), -(-room // (len(assets) - served))
+            records[asset], report = _run(working, asset, records[asset], *budget)
+            reports.append(report)
+    _write(working, records, stored)
+    return reports
+
+
+@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
+def _record_in(value: bytes) -> NettingRecord:
+    return NETTING_RECORD.decode_own(value)
+
+
+def _observe(working: WorkingSet, asset: str, restricts: bool) -> NettingRecord:
+    """Return an asset's schedule, updated with what has happened in this block."""
+    value, now_ms = working.record(netting_key(asset)), working.time_ms
+    if value is None:
+        record = NettingRecord(1, (), working.queues.calendar(asset).last_close_ms(now_ms))
+    else:
+        record = _record_in(value)
+    if asset in working.queues.changed:
+        record = _summarized(working, asset, record, working.queues.changed[asset])
+    elif not restricts and not any(
+        row.wake_ms <= now_ms or _has_changed(working, row.account, asset) for row in record.debtors
+    ):
+        return record
+    return replace(record, is_due=True, quiet_rounds=0)
+
+
+def _has_changed(working: WorkingSet, name: bytes, asset: str) -> bool:
+    """Return whether the block has changed an account's balance or keys."""
+    after = working.changed.get(name)
+    before = None if after is None else working.accounts.before[name]
+    if after is None or before is None:
+        return False
+    has_new_keys = (after.keys, after.threshold) != (before.keys, before.threshold)
+    return has_new_keys or after.balance(asset) != before.balance(asset)
+
+
+def _summarized(
+    working: WorkingSet, asset: str, record: NettingRecord, banks: set[int]
+) -> NettingRecord:
+    rows = [row for row in record.debtors if row.bank not in banks]
+    rows += [row for bank in banks for row in working.queues.debtors(bank, asset)]
+    return replace(record, debtors=tuple(sorted(rows, key=lambda row: (row.bank, row.account))))
+
+
+def _assets_to_pass(working: WorkingSet, records: dict[str, NettingRecord]) -> list[str]:
+    """Return the assets that are closing, or else the due one whose pause ended first."""
+    now_ms, closing, due = working.time_ms, [], []
+    for asset, record in records.items():
+        calendar = working.queues.calendar(asset)
+        close_ms = calendar.last_close_ms(now_ms)
+        if close_ms and any(row.oldest_ms < close_ms for row in record.debtors):
+            closing.append(asset)
+        is_due = record.debtors and record.is_due and record.not_before_ms <= now_ms
+        if is_due and calendar.phase_at(now_ms) is not Phase.CLOSED:
+            due.append((record.not_before_ms, asset))
+    return closing or [asset for _, asset in sorted(due)[:1]]
+
+
+def _run(
+    working: WorkingSet, asset: str, record: NettingRecord, steps_max: int, outcomes_max: int
+) -> tuple[NettingRecord, PassReport]:
+    """Run one pass, and return the asset's new schedule."""
+    now_ms, ended_before = working.time_ms, len(working.ending)
+    close_ms = working.queues.calendar(asset).last_close_ms(now_ms)
+    is_closing = any(row.oldest_ms < close_ms for row in record.debtors)
+    run = NettingPass(working, asset, record, steps_max, outcomes_max)
+    if not is_closing:
+        run.net(now_ms)
+    else:
+        if record.closed_ms < close_ms:
+            run.net(close_ms - 1)
+        run.reject_leftovers(close_ms)
+    ended = len(working.ending) - ended_before
+    woken = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
+    stale = (woken | working.queues.changed.get(asset, set())).intersection(run.reading.banks)
+    quiet_rounds = 0 if ended else record.quiet_rounds + run.reading.ends_round
+    after = replace(
+        _summarized(working, asset, record, stale),
+        closed_ms=close_ms,
+        is_due=is_closing or (not run.is_final and quiet_rounds < run.rounds),
+        not_before_ms=now_ms + (run.steps // STEPS_PER_PAUSE_MS if run.settled else IDLE_PAUSE_MS),
+        next_bank=run.reading.next_bank,
+        round=record.round + run.reading.ends_round,
+        quiet_rounds=quiet_rounds,
+    )
+    return after, PassReport(asset, run.steps, run.settled, ended - run.settled)
+
+
+def _write(working: WorkingSet, records: dict[str, NettingRecord], stored: tuple[str, ...]) -> None:
+    for asset, banks in working.queues.changed.items():
+        for bank in sorted(banks):
+            entries = working.queues.entries(bank, asset)
+            value = QUEUE_RECORD.encode(QueueRecord(1, entries)) if entries else None
+            _put(working, queue_key(bank, asset), value)
+    for asset, record in records.items():
+        _put(working, netting_key(asset), NETTING_RECORD.encode(record) if record.debtors else None)
+    assets = tuple(asset for asset, record in records.items() if record.debtors)
+    if assets != stored:
+        value = QUEUED_ASSETS.encode(QueuedAssets(1, assets)) if assets else None
+        _put(working, QUEUED_ASSETS_KEY, value)
+
+
+def _put(working: WorkingSet, key: bytes, value: bytes | None) -> None:
+    if value != working.state.record(key):
+        working.written[key] = value

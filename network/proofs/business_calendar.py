@@ -1,0 +1,145 @@
+"""The state record of an asset's business days, and what it says about a given block time.
+
+A calendar is in force from the opening of its first day until the close of its last. Outside that
+period, and without a calendar, the asset settles around the clock.
+`tallystick.contracts.queues.calendars` maintains the record.
+"""
+
+from bisect import bisect_right
+from enum import Enum
+from operator import attrgetter
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+from msgspec.structs import astuple, replace
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.transactions import NO_ACCOUNT, Bytes20, Bytes32, Height, TimeMs
+from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, calendar_fault
+
+CALENDAR: Final = b"calendar/"
+
+_DIGEST: Final = Tag(b"tallystick/calendar")
+_CLOSE: Final = attrgetter("close_ms")
+
+
+class Phase(Enum):
+    """The phase of an asset's business day."""
+
+    CONTINUOUS = "continuous"
+    """No calendar is in force."""
+    OPEN = "open"
+    AFTER_CUSTOMER_CUTOFF = "after_customer_cutoff"
+    AFTER_INTERBANK_CUTOFF = "after_interbank_cutoff"
+    CLOSED = "closed"
+
+
+class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """An asset's calendar. A change keeps the latest day that has closed, and drops older ones."""
+
+    format: Literal[1]
+    from_ms: TimeMs
+    """The time from which the calendar is in force."""
+    days: Annotated[tuple[BusinessDay, ...], Meta(max_length=bounds.CALENDAR_DAYS_MAX + 2)]
+    height: Height
+    account: Bytes20
+    id: Bytes32
+    """With `height` and `account`, the transaction that last changed the calendar."""
+
+    @property
+    def until_ms(self) -> int:
+        """The time at which the calendar runs out, or 0 if it has no days."""
+        return self.days[-1].close_ms if self.days else 0
+
+    def closed_by(self, time_ms: int) -> int:
+        """Return how many of the days have closed at `time_ms`."""
+        return bisect_right(self.days, time_ms, key=_CLOSE)
+
+    def last_close_ms(self, time_ms: int) -> int:
+        """Return the latest close at or before `time_ms`, or 0 if there is none."""
+        closed = self.closed_by(time_ms)
+        return self.days[closed - 1].close_ms if closed else 0
+
+    def day_at(self, time_ms: int) -> BusinessDay | None:
+        """Return the day that is open or opens next, or None if the calendar is not in force.
+
+        A block belongs to the business day of its parent's time. The first block at or after a
+        close, which has the last netting, is therefore the last block of that day.
+        """
+        in_force = self.from_ms <= time_ms < self.until_ms
+        return self.days[self.closed_by(time_ms)] if in_force else None
+
+    def phase_at(self, time_ms: int) -> Phase:
+        """Return the phase of the business day at `time_ms`."""
+        day = self.day_at(time_ms)
+        if day is None:
+            return Phase.CONTINUOUS
+        if time_ms < day.open_ms:
+            return Phase.CLOSED
+        if time_ms < day.customer_cutoff_ms:
+            return Phase.OPEN
+        if time_ms < day.interbank_cutoff_ms:
+            return Phase.AFTER_CUSTOMER_CUTOFF
+        return Phase.AFTER_INTERBANK_CUTOFF
+
+
+CALENDAR_RECORD: Final = Codec(CalendarRecord, bytes_max=8_192)
+
+NO_CALENDAR: Final = CalendarRecord(1, 0, (), 0, NO_ACCOUNT, ZERO)
+"""Stands for a missing record."""
+
+
+def calendar_key(asset: str) -> bytes:
+    """Return the state key of an asset's calendar."""
+    return CALENDAR + asset.encode("ascii")
+
+
+def calendar_digest(calendar: CalendarRecord) -> bytes:
+    """Return the value of `SetCalendar.replaces` for the current calendar."""
+    return ZERO if calendar == NO_CALENDAR else _DIGEST.hash(CALENDAR_RECORD.encode(calendar))
+
+
+def with_days(
+    calendar: CalendarRecord, days: tuple[BusinessDay, ...], time_ms: int
+) -> CalendarRecord | None:
+    """Return the calendar after a `SetCalendar` at `time_ms`, or None if the days conflict with it.
+
+    Days that have already closed are ignored, unless there are no others. A day that is in progress
+    stays as it is, and may be repeated unchanged.
+    """
+    closed = calendar.closed_by(time_ms)
+    current = tuple(day for day in calendar.days[closed : closed + 1] if day.open_ms <= time_ms)
+    kept = calendar.days[max(0, closed - 1) : closed] + current
+    coming = tuple(day for day in days if day.close_ms > time_ms)
+    if days and not coming:
+        return None
+    new = tuple(day for day in coming if day not in current)
+    if kept and new and (new[0].date <= kept[-1].date or new[0].open_ms < kept[-1].close_ms):
+        return None
+    continues = calendar.day_at(time_ms) is not None or not new
+    from_ms = calendar.from_ms if continues else new[0].open_ms
+    return replace(calendar, from_ms=from_ms, days=kept + new)
+
+
+def with_extension(
+    calendar: CalendarRecord, extension: ExtendDay, time_ms: int
+) -> CalendarRecord | None:
+    """Return the calendar after an `ExtendDay` at `time_ms`, or None if it conflicts with it.
+
+    The day must not have closed, and no instant may move to an earlier time. The next day opens
+    later if necessary, but still before its customer cut-off.
+    """
+    days = list(calendar.days)
+    at = next((at for at, day in enumerate(days) if day.date == extension.date), None)
+    if at is None or days[at].close_ms <= time_ms:
+        return None
+    instants = extension.customer_cutoff_ms, extension.interbank_cutoff_ms, extension.close_ms
+    extended = BusinessDay(extension.date, days[at].open_ms, *instants)
+    if any(new < old for new, old in zip(astuple(extended), astuple(days[at]), strict=True)):
+        return None
+    days[at] = extended
+    if at + 1 < len(days):
+        days[at + 1] = replace(days[at + 1], open_ms=max(days[at + 1].open_ms, extended.close_ms))
+    return None if calendar_fault(days[at : at + 2]) else replace(calendar, days=tuple(days))

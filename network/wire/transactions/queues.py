@@ -1,0 +1,145 @@
+"""The transaction types of protocol level 6: queue management and the business day."""
+
+from collections.abc import Sequence
+from datetime import date
+from enum import IntEnum
+from itertools import pairwise
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions.envelope import (
+    NO_ACCOUNT,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    Envelope,
+    TimeMs,
+    Witnesses,
+)
+
+BusinessDate = Annotated[int, Meta(ge=1970_01_01, le=9999_12_31)]
+"""A date as the decimal number YYYYMMDD."""
+
+_DAY_MS: Final = 86_400_000
+_EPOCH: Final = date(1970, 1, 1)
+
+
+class QueueAction(IntEnum):
+    """What a `ManageQueue` does to a queued payment."""
+
+    SET_PRIORITY = 1
+    """Move it to the end of the payments that have `priority`, unless it already has it."""
+    MOVE_TO_FRONT = 2
+    """Move it ahead of the other payments of its priority."""
+    MOVE_TO_END = 3
+    """Move it behind the other payments of its priority."""
+
+
+class ManageQueue(Envelope, frozen=True, tag=21):
+    """A transaction that reorders a queued payment. `Resolve` cancels one.
+
+    It is sent by the payer, or by the root account or a reviewer of the payer's bank.
+    """
+
+    payer: Bytes20
+    payment_id: Bytes32
+    payment: Bytes32
+    """The digest of the queued instruction."""
+    action: Annotated[int, Meta(ge=1, le=3)]
+    """A `QueueAction` value."""
+    priority: Annotated[int, Meta(ge=0, le=2)] = 0
+    """The new `Priority` for SET_PRIORITY, and 0 otherwise."""
+    witnesses: Witnesses = ()
+
+
+class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
+    """One business day of an asset. Each phase starts at its instant, in block time."""
+
+    date: BusinessDate
+    open_ms: TimeMs
+    customer_cutoff_ms: TimeMs
+    interbank_cutoff_ms: TimeMs
+    close_ms: TimeMs
+
+
+class SetCalendar(Envelope, frozen=True, tag=22):
+    """A transaction that replaces the business days of an asset that have not opened yet.
+
+    It is sent by the root account of the asset's issuer, or by the governor.
+    """
+
+    asset: AssetCode
+    days: Annotated[tuple[BusinessDay, ...], Meta(max_length=bounds.CALENDAR_DAYS_MAX)]
+    """In ascending order. If empty, the asset settles around the clock after the current day."""
+    replaces: Bytes32
+    """The digest of the current calendar (`business_calendar.calendar_digest`), or zeros."""
+    witnesses: Witnesses = ()
+
+
+class ExtendDay(Envelope, frozen=True, tag=23):
+    """A transaction with which two operators postpone the cut-offs and the close of a day."""
+
+    asset: AssetCode
+    date: BusinessDate
+    customer_cutoff_ms: TimeMs
+    interbank_cutoff_ms: TimeMs
+    close_ms: TimeMs
+    cosigner: Bytes20 = NO_ACCOUNT
+    """The second operator, who has endorsed this transaction. Not needed if two keys sign it."""
+    witnesses: Witnesses = ()
+
+
+def date_of(number: int) -> date:
+    """Convert YYYYMMDD to a date, or raise `ValueError` if there is no such date."""
+    return date(number // 10_000, number // 100 % 100, number % 100)
+
+
+def date_number(day: date) -> int:
+    """Convert a date to YYYYMMDD."""
+    return day.year * 10_000 + day.month * 100 + day.day
+
+
+def queues_fault(transaction: ManageQueue | SetCalendar | ExtendDay) -> str | None:
+    """Return a message for the first inconsistency in the fields, or None if they are valid."""
+    if isinstance(transaction, SetCalendar):
+        return calendar_fault(transaction.days)
+    if isinstance(transaction, ExtendDay):
+        return _closing_fault(transaction)
+    if transaction.priority and transaction.action != QueueAction.SET_PRIORITY:
+        return "priority must be 0 unless the action sets the priority"
+    return None
+
+
+def calendar_fault(days: Sequence[BusinessDay]) -> str | None:
+    """Return a message that names the first impossible day, or None if the calendar is valid."""
+    for day in days:
+        if fault := _closing_fault(day):
+            return fault
+        if day.open_ms >= day.customer_cutoff_ms:
+            return f"business day {date_of(day.date)} must open before its customer cut-off"
+    for before, after in pairwise(days):
+        first, second = date_of(before.date), date_of(after.date)
+        if first >= second:
+            return f"business day {second} follows {first}; list each date once, in ascending order"
+        if after.open_ms < before.close_ms:
+            return f"business day {second} opens before {first} has closed"
+    return None
+
+
+def _closing_fault(day: BusinessDay | ExtendDay) -> str | None:
+    try:
+        named = date_of(day.date)
+    except ValueError:
+        return f"{day.date} is not a date in the form YYYYMMDD"
+    if day.customer_cutoff_ms > day.interbank_cutoff_ms:
+        return f"the customer cut-off of {named} must not be later than its interbank cut-off"
+    if day.interbank_cutoff_ms > day.close_ms:
+        return f"the interbank cut-off of {named} must not be later than its close"
+    if abs(day.close_ms // _DAY_MS - (named - _EPOCH).days) > bounds.CLOSE_OFFSET_DAYS_MAX:
+        return (
+            f"business day {named} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days of that "
+            "date; give instants in milliseconds since 1970 UTC"
+        )
+    return None
