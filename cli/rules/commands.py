@@ -97,6 +97,11 @@ def _limits(file: Path, history: Any) -> Any:
 
     with file.open("rb") as opened:
         entries = read_entries(opened.read(FILE_BYTES_MAX + 1))
+    if any("measure" in entry.values for entry in entries):
+        raise OperationalError(
+            f"{file} contains rules, which the books service replays: run `tallystick change "
+            f"{file} --dry-run --replay`. This command replays files with only [[limit]] tables"
+        )
     limits = [entry for entry in entries if entry.table == "limit"]
     if not limits:
         raise OperationalError(f"{file} contains no [[limit]] to test")

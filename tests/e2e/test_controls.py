@@ -111,6 +111,15 @@ def test_after_the_upgrade_no_kind_of_payment_escapes_the_score_rule(net: Runnin
         with net.blocking_wallet("bank-a") as bank:
             assert bank.deny(held)
         assert reason_of(payer.pay(shop, "90.00", "USD")) is RejectReason.DECLINED
+        with customer(net, "bank-b") as seller, net.blocking_wallet("bank-b") as sellers_bank:
+            badge = sellers_bank.sign_badge(seller.account, "Shop")
+            request = seller.request("5.00", "USD", "order 1", badge=badge)
+        assert reason_of(payer.pay_request(request)) is RejectReason.DECLINED
+        again = payer.pay_request(request, may_wait=True)
+        assert isinstance(again, Interim), "the second attempt has a derived id"
+        with net.blocking_wallet("bank-a") as bank:
+            assert bank.release(again)
+        assert payer.pay_request(request).reference == again.reference
         Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
         assert governor.change({"limit": [{"asset": "USD", "tier": 3} | scored]})
         net.fund(net.account("bank-a"), "100.00")

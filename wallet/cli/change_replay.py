@@ -70,7 +70,7 @@ def replay_lines(document: dict[str, Any]) -> Iterator[str]:
         yield "  no payment would have had a different result"
     for each in replay["differences"][:SHOWN_MAX]:
         verb = _VERBS.get(each["after"], each["after"])
-        if each["after"] == "HOLD" and not each["may_wait"]:
+        if each["after"] == "HOLD" and each["may_wait"] is False:
             verb = "declined, because it could not wait"
         when = moment(each["time_ms"])
         yield f"    {when}  {each['amount']} from {each['payer']}, id {each['id']}: {verb}"

@@ -144,7 +144,7 @@ def seize(
     envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
     money = holder, creditor, asset, terms.minor(amount, asset)
     grounds = by_authority, hash_from(reference, "the reference")
-    return _checked(Seize(*envelope, *money, *grounds, cosigner))
+    return _checked(Seize(*envelope, *money, *grounds, AccountId(cosigner)))
 
 
 @own_errors

@@ -33,6 +33,7 @@ from tallystick.network.proofs.governance_records import (
     replaced,
 )
 from tallystick.network.wire import bounds
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.wallet.core import change_description
@@ -171,7 +172,8 @@ class RulePlanner(ChangePlanner):
                     f"a tier or account can have at most {bounds.LIMIT_ROWS_MAX} rules per asset, "
                     "including those already on the ledger: remove one",
                 )
-        return LimitSet(*key, tuple(rows.values()), set_digest(stored))
+        asset, tier, holder = key
+        return LimitSet(asset, tier, AccountId(holder), tuple(rows.values()), set_digest(stored))
 
     def _edit(self, entry: Entry, asset: str) -> _Edit:
         given, measure = entry.values, _choice(entry, "measure", _MEASURES)

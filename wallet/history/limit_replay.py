@@ -1,6 +1,6 @@
 """Asks the books service what a change of limit rows would have done to past payments."""
 
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
@@ -8,15 +8,17 @@ from msgspec import Meta, Struct
 from tallystick.network.wire.transactions import AssetCode, ChangePolicy
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.errors import BadFile, Unreachable, WalletError
-from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.history.books_http import ANSWER_S, NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import PartyAnswer
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import read_json
 
+T = TypeVar("T")
+
 REPLAY_S: Final = 120.0
 """Timeout in seconds for a replay, which reads up to three months of payments."""
 
-_Minor = Annotated[str, Meta(pattern=r"\A[0-9]{1,40}\Z")] | Annotated[int, Meta(ge=0)]
+MinorText = Annotated[str, Meta(pattern=r"\A[0-9]{1,40}\Z")]
 
 
 class ReplayTotal(Struct, frozen=True):
@@ -29,7 +31,7 @@ class ReplayTotal(Struct, frozen=True):
     before: str
     after: str
     payments: int
-    amount_minor: _Minor
+    amount_minor: MinorText
 
 
 class ReplayDifference(Struct, frozen=True):
@@ -40,10 +42,10 @@ class ReplayDifference(Struct, frozen=True):
     id: str
     payer: PartyAnswer
     asset: AssetCode
-    amount_minor: _Minor
+    amount_minor: MinorText
     before: str
     after: str
-    may_wait: bool
+    may_wait: bool | None
 
 
 class LimitReplay(Struct, frozen=True):
@@ -65,16 +67,26 @@ class LimitReplay(Struct, frozen=True):
 
 
 async def replay(endpoints: Endpoints, change: ChangePolicy, days: int) -> LimitReplay:
-    """Return the replay of the last `days` days from the first books service that responds."""
+    """Return the replay of a change on the payments of the last `days` days."""
     body = msgspec.json.encode({"change": encode(change).hex(), "days": days})
+    return await ask_books(endpoints, "POST", "/v1/limits/replay", LimitReplay, body, REPLAY_S)
+
+
+async def ask_books(
+    endpoints: Endpoints,
+    method: str,
+    path: str,
+    shape: type[T],
+    body: bytes | None = None,
+    timeout_s: float = ANSWER_S,
+) -> T:
+    """Return the decoded response of the first books service that responds."""
     problem: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
     for endpoint in endpoints.ordered():
         try:
-            answer = await endpoints.call(
-                endpoint, "POST", "/v1/limits/replay", body=body, timeout_s=REPLAY_S
-            )
+            answer = await endpoints.call(endpoint, method, path, body=body, timeout_s=timeout_s)
         except Silent as silent:
             problem = Unreachable(f"The books service did not respond: {silent}")
         else:
-            return read_json(answer, LimitReplay)
+            return read_json(answer, shape)
     raise problem

@@ -25,6 +25,7 @@ from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.tx_builder import same_intent
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.reads.protocol_level import NetworkLevel
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, Play
 
@@ -42,7 +43,7 @@ class TownWallet(Wallet):
     """A governor's wallet that reads from an in-memory ledger and submits to its next block."""
 
     def __init__(self, level: int = 2) -> None:
-        self.play = Play(level)
+        self.play, self._level = Play(level), level
         nowhere = EndpointEntry("nowhere", "https://127.0.0.1:1", "00" * 32)
         network = NetworkFile("town", self.play.ledger.genesis, (nowhere,))
         super().__init__(network, LocalSigner(bytes([1]) * 32), now_ms=lambda: self.play.time_ms)
@@ -66,6 +67,9 @@ class TownWallet(Wallet):
         certificate = Certificate(2, 0, 0, ledger.height, ZERO, ZERO, ())
         block = BlockProof(Header(*place), Result(ZERO, ZERO, ZERO), certificate, None, ())
         return ProvenRecord("tallystick/record", 1, key, value, ZERO, StateProof(b"", ()), block)
+
+    async def level(self) -> NetworkLevel:
+        return NetworkLevel(self._level, (), 1, 1, 1)
 
     def settle(self, *planned: PlannedChange) -> list[int]:
         """Sign and execute changes in one block. The result has 0 for each change that settled."""

@@ -1,0 +1,122 @@
+"""Reads the history of limit rows and restrictions from the books service, without proofs."""
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Generic, TypeVar
+from urllib.parse import urlencode
+
+from msgspec import Meta, Struct
+
+from tallystick.network.wire.transactions import AssetCode
+from tallystick.wallet.history.entries import PartyAnswer
+from tallystick.wallet.history.limit_replay import MinorText, ask_books
+from tallystick.wallet.transport.endpoints import Endpoints
+
+T = TypeVar("T")
+
+PAGE_MAX: Final = 200
+
+_TimeMs = Annotated[int, Meta(ge=0, lt=2**47)]
+
+
+class RowAnswer(Struct, frozen=True):
+    """A limit row, with names in place of numbers."""
+
+    measure: str
+    period: str
+    per_customer: bool
+    threshold: MinorText
+    action: str
+    if_missing: str
+    wait_ms: int
+    visible: bool
+
+
+class SetOrigin(Struct, frozen=True):
+    """The signed change that produced a limit set."""
+
+    place: str
+    time_ms: _TimeMs
+    signed_by: PartyAnswer
+    rows_before: tuple[RowAnswer, ...]
+
+
+class RuleChange(Struct, frozen=True):
+    """One change to the rows of the network or a bank, for one asset and one tier or account."""
+
+    source: str
+    asset: AssetCode
+    tier: int | None
+    account: str | None
+    rows: tuple[RowAnswer, ...]
+    change: SetOrigin
+
+
+class RestrictionChange(Struct, frozen=True):
+    """One change to a restriction. `flags` is empty if the change lifted it."""
+
+    place: str
+    time_ms: _TimeMs
+    cause: str
+    signed_by: PartyAnswer | None
+    customer: str | None
+    accounts: tuple[str, ...]
+    by_authority: bool
+    reference: str
+    flags: tuple[str, ...]
+    flags_before: tuple[str, ...]
+    asset: AssetCode | None
+    amount_minor: MinorText
+
+
+class _Page(Struct, Generic[T], frozen=True):
+    sets: tuple[T, ...] = ()
+    restrictions: tuple[T, ...] = ()
+    next: str | None = None
+
+
+class ControlHistory:
+    """The changes to rules and restrictions that a token may read, newest first."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+
+    async def rules(self, filters: Mapping[str, object], limit: int) -> list[RuleChange]:
+        """Return changes to limit rows.
+
+        Args:
+            filters: Query parameters of the route `/v1/limits/changes`.
+            limit: The maximum number of changes.
+
+        Returns:
+            The unverified changes, newest first.
+        """
+        return await self._pages("/v1/limits/changes", _Page[RuleChange], filters, limit)
+
+    async def restrictions(
+        self, filters: Mapping[str, object], limit: int
+    ) -> list[RestrictionChange]:
+        """Return changes to restrictions.
+
+        Args:
+            filters: Query parameters of the route `/v1/restrictions/changes`.
+            limit: The maximum number of changes.
+
+        Returns:
+            The unverified changes, newest first.
+        """
+        path = "/v1/restrictions/changes"
+        return await self._pages(path, _Page[RestrictionChange], filters, limit)
+
+    async def _pages(
+        self, path: str, shape: type[_Page[T]], filters: Mapping[str, object], limit: int
+    ) -> list[T]:
+        found: list[T] = []
+        query = dict(filters)
+        while len(found) < limit:
+            query["limit"] = min(PAGE_MAX, limit - len(found))
+            page = await ask_books(self._endpoints, "GET", f"{path}?{urlencode(query)}", shape)
+            found += page.sets + page.restrictions
+            if page.next is None or not (page.sets or page.restrictions):
+                break
+            query["before"] = page.next
+        return found[:limit]
