@@ -4,14 +4,16 @@ A bank's reviewers restrict its own accounts. The freeze authority restricts any
 it can lift its orders. `tallystick.contracts.clearance` applies restrictions to payments.
 """
 
-from typing import Final
-
-from msgspec.structs import replace
-
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
+from tallystick.contracts.aml.restriction_changes import (
+    after_restrict,
+    after_screening_hit,
+    after_seizure,
+    seizure_grounds,
+)
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.outcomes import Decision, rejected
@@ -23,10 +25,6 @@ from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
-from tallystick.network.wire.transactions.controls import RestrictionFlag
-
-_BLOCK: Final = int(RestrictionFlag.BLOCK_AMOUNT)
-_UNRESTRICTED: Final = Restriction(False, ZERO, 0, "", 0, 0, b"")
 
 
 def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
@@ -51,13 +49,7 @@ def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
     # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
     if before is None and wish.reference != ZERO and not state.has_room(wish.by_authority):
         return rejected(RejectReason.TOO_MANY_RESTRICTIONS)
-    after = before or replace(
-        _UNRESTRICTED, by_authority=wish.by_authority, reference=wish.reference
-    )
-    if (wish.add | wish.lift) & _BLOCK:
-        after = replace(after, asset=wish.asset, amount_minor=wish.amount_minor)
-    flags = (after.flags | wish.add) & ~wish.lift
-    state.put_restriction(replace(after, flags=flags, height=working.height, account=wish.account))
+    state.put_restriction(after_restrict(state, wish, working.height))
     working.controls.invalidate()
     return outcomes.SETTLED
 
@@ -81,35 +73,12 @@ def _target(working: WorkingSet, wish: Restrict | Seize, sender: Account) -> Acc
 def block_screening_hit(
     working: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
 ) -> None:
-    """Block the amount of a payment with a screening hit, as far as `free_minor` covers it.
-
-    Attempts to pay one payee share one restriction, which blocks the largest of their amounts. If
-    the account has no room for another restriction, all of its debits are stopped.
-
-    A bank's own account pays for many customers. Each hit on it gets a restriction of its own, and
-    a hit for which there is no room blocks nothing.
-    """
-    state, place = profile.own, (attempt.counterparty, profile.asset)
-    is_pooled = is_banks_own(working, profile.name)
-    shared = () if is_pooled else state.restrictions
-    earlier = next((each for each in shared if (each.creditor, each.asset) == place), None)
-    blocked_minor = 0 if earlier is None else earlier.amount_minor
-    amount_minor = min(attempt.amount_minor, blocked_minor + free_minor)
-    if amount_minor <= blocked_minor:
-        return
-    if earlier is not None:
-        hit = replace(earlier, amount_minor=amount_minor)
-    elif state.has_room(False) and state.restriction(False, attempt.digest) is None:
-        hit = Restriction(
-            False, attempt.digest, _BLOCK, profile.asset, amount_minor, 0, b"", attempt.counterparty
-        )
-    elif is_pooled:
-        return
-    else:
-        plain = state.restriction(False, ZERO) or _UNRESTRICTED
-        hit = replace(plain, flags=plain.flags | int(RestrictionFlag.NO_DEBITS))
-    state.put_restriction(replace(hit, height=working.height))
-    working.controls.invalidate()
+    """Block the amount of a payment with a screening hit; see `after_screening_hit`."""
+    state, is_pooled = profile.own, is_banks_own(working, profile.name)
+    hit = after_screening_hit(state, profile.asset, attempt, free_minor, working.height, is_pooled)
+    if hit is not None:
+        state.put_restriction(hit)
+        working.controls.invalidate()
 
 
 def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
@@ -161,11 +130,8 @@ def _has_two_signers(working: WorkingSet, wish: Seize, sender: Account) -> bool:
 def _grounds(profile: Profile, wish: Seize) -> tuple[ControlState, Restriction] | None:
     """Return the restriction that covers a seizure, and the controls that contain it."""
     for state in filter(None, (profile.own, profile.customer)):
-        found = state.restriction(wish.by_authority, wish.reference)
-        if found is not None:
-            covers = found.asset == wish.asset and found.amount_minor >= wish.amount_minor
-            if covers or found.flags & STOPS_DEBITS:
-                return state, found
+        if (found := seizure_grounds(state, wish)) is not None:
+            return state, found
     return None
 
 
@@ -192,10 +158,6 @@ def _orders(profile: Profile) -> list[Restriction]:
 def _reduce_block(
     working: WorkingSet, wish: Seize, state: ControlState, found: Restriction
 ) -> None:
-    if found.asset != wish.asset:
-        return
-    left = replace(found, amount_minor=found.amount_minor - wish.amount_minor)
-    if left.amount_minor <= 0:
-        left = replace(found, flags=found.flags & ~_BLOCK, asset="", amount_minor=0)
-    state.put_restriction(left)
-    working.controls.invalidate()
+    if (left := after_seizure(found, wish)) is not None:
+        state.put_restriction(left)
+        working.controls.invalidate()

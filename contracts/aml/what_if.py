@@ -3,16 +3,36 @@
 The simulation does not affect the ledger. Payments are replayed in order with separate running
 totals, so a payment that would have been rejected does not count towards later totals. Balances are
 not simulated: a payment that passes the proposed limits might still have lacked funds.
+
+`LimitSimulation` replays rules R01 and R04. `RowSimulation` replays limit rows.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from tallystick.contracts.aml.active_limits import NO_LIMITS, ActiveRules
+from tallystick.contracts.aml.controls import AccountFacts, Controls, Credit
+from tallystick.contracts.aml.counters import SPANS
 from tallystick.contracts.aml.evaluation import evaluate
+from tallystick.contracts.aml.measures import MEASURES
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import judge_rows
 from tallystick.contracts.aml.rolling_window import Window
+from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT
+from tallystick.network.proofs.aml_findings import Finding2
+from tallystick.network.proofs.control_records import (
+    NO_POLICY,
+    POLICY_RECORD,
+    PolicyRecord,
+    StoredLimitSet,
+    policy_key,
+)
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitSet, Period
 
 BY_RULE: Final = frozenset(
     reason.number
@@ -85,3 +105,117 @@ class LimitSimulation:
             self._sent[key] = window.with_payment(hour, amount_minor)
             return (Verdict.PASSES if reason else Verdict.SAME), None
         return (Verdict.SAME if reason else Verdict.REFUSED), refused
+
+
+class PastPayment(NamedTuple):
+    """What one outcome did in one asset, as limit rows see it."""
+
+    time_ms: int
+    sent: Sequence[Credit]
+    """The legs that the payer's rows judge. Empty if they were judged at an earlier outcome."""
+    received: Sequence[Credit]
+    """The legs that the payees' rows judge. Empty if the payment only became pending."""
+    may_wait: bool
+
+
+class RowResult(NamedTuple):
+    """The most severe result of the limit rows for one payment."""
+
+    action: int = ALLOW
+    account: bytes = b""
+    """The account whose row produced `finding`."""
+    finding: Finding2 | None = None
+
+
+class RowSimulation:
+    """Replays payments in order against limit rows, with the ledger's own `Controls`.
+
+    Counters start empty, as they do when a row is added. Rows that need an attestation are left
+    out, and a held payment is never released. This class implements `controls.LedgerView`.
+    """
+
+    height = 0
+
+    def __init__(
+        self,
+        sets: Iterable[tuple[int | None, LimitSet]],
+        accounts: Mapping[bytes, AccountFacts],
+        customers: Mapping[bytes, bytes],
+    ) -> None:
+        """Set up a simulation of `sets`, each with its bank or None for the network.
+
+        A later set replaces an earlier one. Only `accounts` have controls. `customers` maps linked
+        accounts to their pseudonyms.
+        """
+        self.accounts, self.time_ms = accounts, 0
+        self._records: dict[bytes, bytes | None] = {}
+        self._controls = Controls(self, lambda *_: NOT_ASSESSED)
+        for bank, each in sets:
+            self._set(bank, each)
+        for name, pseudonym in customers.items():
+            customer = self._controls.of_customer(accounts[name].participant, pseudonym)
+            customer.adopt(name, self._controls.of_account(name), pseudonym)
+
+    def record(self, key: bytes) -> bytes | None:
+        return self._records.get(key)
+
+    def apply(self, payment: PastPayment) -> RowResult:
+        """Judge a payment, and count it unless the rows reject it."""
+        self._advance(payment.time_ms)
+        controls, sent, result = self._controls, payment.sent, RowResult()
+        is_judged = sent and sent[0].debtor in self.accounts
+        profile = controls.profiles[sent[0].debtor, sent[0].asset] if is_judged else None
+        if profile is None:
+            return self._receive(payment.received)
+        attempt = Attempt(sum(leg.amount_minor for leg in sent), len(sent), sent[0].creditor, b"")
+        verdict = judge_rows(profile.outgoing, attempt)
+        if verdict.action:
+            finding = next(each for each in verdict.findings if each[2] == verdict.action)
+            result = RowResult(verdict.action, profile.name, Finding2(*finding))
+        if verdict.action == HOLD and payment.may_wait:
+            profile.count_held(attempt)
+        if verdict.action >= HOLD:
+            return result
+        received = self._receive(payment.received)
+        if received.action != REJECT:
+            profile.count_sent(attempt)
+        return received if received.action > result.action else result
+
+    def _receive(self, legs: Sequence[Credit]) -> RowResult:
+        controls = self._controls
+        due = [each for each in legs if each.creditor in self.accounts]
+        profiles = filter(None, (controls.profiles[each.creditor, each.asset] for each in due))
+        before = [(profile, profile.own.incoming_total) for profile in profiles]
+        if controls.admit(due, bytes(32)):
+            for each in due:
+                controls.delivered(each)
+        for profile, total in before:
+            if profile.own.incoming_total > total:
+                last = profile.own.incoming[-1]
+                unit = next(rule.unit for rule, _ in profile.incoming if rule.number == last.rule)
+                seen = unit, last.window_s, last.observed, last.threshold, 0
+                return RowResult(
+                    last.outcome, profile.name, Finding2(last.rule, 0, last.outcome, *seen)
+                )
+        return RowResult()
+
+    def _advance(self, time_ms: int) -> None:
+        """Start a new simulated block whenever the shortest counter bucket ends."""
+        bucket_ms = SPANS[Period.HOUR].bucket_ms
+        if time_ms // bucket_ms != self.time_ms // bucket_ms:
+            self._records |= self._controls.records()
+            self.time_ms = time_ms
+            self._controls = Controls(self, lambda *_: NOT_ASSESSED)
+
+    def _set(self, bank: int | None, new: LimitSet) -> None:
+        rows = tuple(row for row in new.rows if not MEASURES[row.measure].attested)
+        stored = StoredLimitSet(rows, 0, 0, b"", b"")
+        if new.holder == NO_ACCOUNT:
+            key = policy_key(bank, new.asset)
+            known = self._records.get(key)
+            policy: PolicyRecord = NO_POLICY if known is None else POLICY_RECORD.decode_own(known)
+            tiers = (*policy.tiers[: new.tier], stored, *policy.tiers[new.tier + 1 :])
+            self._records[key] = POLICY_RECORD.encode(replace(policy, tiers=tiers))
+        elif new.holder in self.accounts:
+            state = self._controls.of_account(new.holder)
+            state.limits[new.asset], state.dirty = stored, True

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
 
+from tallystick.services.books.projection.decoded_transactions import SEIZE
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.encryption import (
     REFERENCE,
@@ -87,7 +88,7 @@ def paid_to(connection: Connection, accounts: Sequence[bytes]) -> list[PaymentKe
         .join(tables.entries, entries.account == known.c.number)
         .join(tables.payments, payments.position == entries.position)
         .join(payer, payer.c.number == payments.payer)
-        .where(known.c.account.in_(accounts), entries.side % 2 == 1)
+        .where(known.c.account.in_(accounts), entries.side % 2 == 1, payments.kind != SEIZE)
     )
     return [(account, id_) for account, id_ in rows]
 

@@ -9,9 +9,10 @@ from typing import Final
 from tallystick.network.proofs.receipts import Receipt, for_customer, without_findings
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.network.wire.transactions import Attest
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions import Attest, Restrict, Seize
+from tallystick.network.wire.transactions.codec import NUMBER_OF, decode_canonical
 from tallystick.services.books.block_store.receipts import receipt_at
+from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.name_lookup import participant_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
@@ -24,6 +25,7 @@ from tallystick.services.books.visibility import (
 )
 
 _ATTEST: Final = NUMBER_OF[Attest]
+_ORDERS: Final = (NUMBER_OF[Restrict], NUMBER_OF[Seize])
 _WITHHELD: Final = "This token cannot read this receipt. Ask your bank for it."
 _LEVEL_1: Final = (
     "This receipt is from protocol level 1 and contains AML findings that cannot be removed, so a"
@@ -42,13 +44,13 @@ def may_have_receipt(viewer: Viewer, payment: KnownPayment) -> bool:
     )
 
 
-def receipt_for(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment) -> Receipt:
+def receipt_for(look: ReadSnapshot, viewer: Viewer, payment: KnownPayment | Place) -> Receipt:
     """Return the receipt of a payment that the viewer may see, redacted for them.
 
     Raises:
         Refused: FORBIDDEN if the receipt is withheld.
     """
-    receipt = receipt_at(look.connection, payment.place)
+    receipt = receipt_at(look.connection, payment if isinstance(payment, Place) else payment.place)
     shown = redacted(look, viewer, receipt)
     if shown is None:
         raise Refused(RejectReason.FORBIDDEN, _LEVEL_1 if receipt.outcome.findings else _WITHHELD)
@@ -63,6 +65,8 @@ def redacted(look: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> Receipt | 
     side = viewer.side(payer, participant_of(look, payer), None, None)
     if side is ViewerSide.NOBODY:  # they may see the payment, so they are on the payee's side
         side = ViewerSide.PAYEE if viewer.is_customer else ViewerSide.PAYEE_BANK
+    if side is ViewerSide.PAYER_BANK and _is_foreign_order(look, viewer, receipt):
+        return None
     seen = _seen(side, receipt.outcome.kind)
     if PaymentDetail.RECEIPT in seen:
         return receipt if PaymentDetail.FINDINGS in seen else without_findings(receipt)
@@ -72,6 +76,23 @@ def redacted(look: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> Receipt | 
     ):
         return for_customer(receipt)
     return None
+
+
+def _is_foreign_order(look: ReadSnapshot, viewer: Viewer, receipt: Receipt) -> bool:
+    """Return whether a receipt restricts or debits another bank's account.
+
+    The bank that hosts the freeze authority's account learns of an order only if it concerns one of
+    its own accounts.
+    """
+    if receipt.outcome.kind not in _ORDERS:
+        return False
+    order = decode_canonical(receipt.transaction)
+    if not isinstance(order, Restrict | Seize) or not order.by_authority:
+        return False
+    named = [order.holder]
+    if isinstance(order, Seize) and not receipt.outcome.reason:
+        named.append(order.creditor)
+    return all(participant_of(look, each) != viewer.bank for each in named)
 
 
 def _seen(side: ViewerSide, kind: int) -> frozenset[PaymentDetail]:

@@ -9,9 +9,21 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, Select, case, cast, func, literal, literal_column, select, text
-from sqlalchemy.types import DateTime, Float, String
+from sqlalchemy import (
+    Connection,
+    Select,
+    case,
+    cast,
+    func,
+    inspect,
+    literal,
+    literal_column,
+    select,
+    text,
+)
+from sqlalchemy.types import BigInteger, DateTime, Float, String
 
+from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions.codec import KIND_OF
@@ -53,7 +65,9 @@ def grant_analyst_access(connection: Connection) -> None:
     """Grant the `ANALYST` role read access to the views, if that role exists."""
     known = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
     if connection.dialect.name != "sqlite" and connection.scalar(known, {"name": ANALYST}):
-        connection.exec_driver_sql(f"GRANT SELECT ON {', '.join(_MAKERS)} TO {ANALYST}")
+        # Tables from an older release lack the newer views until they are rebuilt.
+        views = sorted(_MAKERS.keys() & set(inspect(connection).get_view_names()))
+        connection.exec_driver_sql(f"GRANT SELECT ON {', '.join(views)} TO {ANALYST}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +143,7 @@ def _payments(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             _named(payments.c.reason, reasons).label("reason"),
             words.hexed(payments.c.id).label("id"),
             words.hexed(payments.c.request).label("request"),
+            payments.c.leg,
         )
         .join_from(payments, blocks, blocks.c.height == _height(payments.c.position))
         .join(payer, payer.c.number == payments.c.payer)
@@ -158,6 +173,7 @@ def _entries(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             entries.c.amount_minor.label("moved_minor"),
             entries.c.balance_minor,
             assets.c.exponent,
+            entries.c.side.bitwise_rshift(1).label("leg"),
         )
         .join_from(accounts, entries, entries.c.account == accounts.c.number)
         .join(assets, assets.c.number == entries.c.asset)
@@ -181,6 +197,13 @@ def _balances(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             .scalar_subquery()
         )
 
+    waits = tables.waits.c
+    reserved = select(cast(func.coalesce(func.sum(waits.amount_minor), 0), BigInteger)).where(
+        waits.payer == accounts.c.number,
+        waits.ended.is_(None),
+        waits.asset == assets.c.number,
+        waits.state != int(PendingState.QUEUED),
+    )
     held = (
         select(
             words.hexed(accounts.c.account).label("account"),
@@ -189,12 +212,38 @@ def _balances(tables: Tables, words: _DialectFunctions) -> Select[Any]:
             last("balance_minor").label("balance_minor"),
             assets.c.exponent,
             _height(last("position")).label("since_height"),
+            reserved.scalar_subquery().label("reserved_minor"),
         )
         .join_from(accounts, tables.banks, tables.banks.c.number == accounts.c.participant)
         .join(assets, assets.c.exponent.is_not(None))
         .subquery("held")
     )
     return select(held).where(held.c.balance_minor.is_not(None))
+
+
+def _pending(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+    waits, assets = tables.waits, tables.assets
+    payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
+    states = ((int(each), each.name) for each in PendingState)
+    return (
+        select(
+            _height(waits.c.position).label("height"),
+            _index(waits.c.position).label("index_in_block"),
+            waits.c.leg,
+            _named(waits.c.state, states).label("waiting_for"),
+            words.hexed(payer.c.account).label("payer"),
+            words.hexed(payee.c.account).label("payee"),
+            assets.c.code.label("asset"),
+            waits.c.amount_minor,
+            assets.c.exponent,
+            words.time_of(waits.c.until_ms).label("deadline"),
+            words.hexed(waits.c.digest).label("digest"),
+        )
+        .join_from(waits, payer, payer.c.number == waits.c.payer)
+        .join(payee, payee.c.number == waits.c.payee)
+        .join(assets, assets.c.number == waits.c.asset)
+        .where(waits.c.ended.is_(None))
+    )
 
 
 def _height(position: Column) -> Column:
@@ -218,4 +267,5 @@ _MAKERS: Final = {
     "v1_payments": _payments,
     "v1_entries": _entries,
     "v1_balances": _balances,
+    "v1_pending": _pending,
 }

@@ -11,7 +11,6 @@ from struct import unpack
 from typing import Final
 
 from sqlalchemy import (
-    BigInteger,
     Column,
     Dialect,
     Index,
@@ -24,13 +23,15 @@ from sqlalchemy import (
     TypeDecorator,
 )
 
-from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.transactions import Issue, Redeem, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_OF
-
-Number = BigInteger().with_variant(Integer, "sqlite")
-"""A 64-bit integer in both databases. As a SQLite primary key it is the rowid and needs no
-index.
-"""
+from tallystick.services.books.control_tables import (
+    ControlTables,
+    PendingTables,
+    control_tables,
+    pending_tables,
+)
+from tallystick.services.books.control_tables import Number as Number  # noqa: PLC0414  # an explicit re-export
 
 
 class BigTotal(TypeDecorator[int]):
@@ -49,13 +50,15 @@ class BigTotal(TypeDecorator[int]):
         return None if value is None else int(value)
 
 
-FORMAT: Final = 4
+FORMAT: Final = 5
 """Schema version of the generation tables.
 
 A release that changes the tables increments it, and rebuilds them when it first starts.
 """
 CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""
+REMOVAL_KINDS: Final = (NUMBER_OF[Seize], NUMBER_OF[Redeem])
+"""The kinds that debit an account without counting towards its limits."""
 
 PERMANENT_METADATA: Final = MetaData()
 """The tables that a rebuild does not touch."""
@@ -133,20 +136,25 @@ class Tables:
     asset.
     """
     payments: Table
-    """One row per transaction outcome of any kind, in ledger order.
+    """One row per leg of each transaction outcome, in ledger order.
 
-    For a transaction that is not a payment, `payee` is the account that it opened or rekeyed (or
-    NULL), and `asset` and `amount_minor` are NULL. `amount_minor` is the requested amount.
-    `findings` is set only if a rule's result was not ALLOW or 80% of a limit was used. `id_end` and
-    `digest_end` are the last 8 bytes of the id and of the EIP-712 digest; the full digest is in the
-    stored block. `request` is what the payment refers to, or NULL.
+    `leg` is the index in an instruction's legs, and 0 for other kinds. An outcome has rows only for
+    the legs that its sender pays. For a transaction that is not a payment, `payee` is the account
+    that it opened or rekeyed (or NULL), and `asset` and `amount_minor` are NULL. A seizure has such
+    a row for its sender; if it settled, that is leg 1, and leg 0 moves the holder's money.
+
+    `amount_minor` is the amount paid if the leg settled, and otherwise the amount requested.
+    `payer_minor` is the change in the payer's balance, or NULL if that is minus `amount_minor`.
+    `findings` is set, in the first leg, only if a rule's result was not ALLOW or 80% of a limit was
+    used. `id_end` and `digest_end` are the last 8 bytes of the id and of the EIP-712 digest; the
+    full digest is in the stored block. `request` is what the payment refers to, or NULL.
     """
     entries: Table
     """One row per side of a payment: the change in one account, and the resulting balance.
 
     A rejected payment or issuance has only a payer entry, which changes nothing. A settled issuance
-    has only a payee entry. `side` is 0 for the payer and 1 for the payee, plus 2 for each further
-    leg. `asset` is 0 for all invalid codes. `number` counts the entries per account and asset, from
+    has only a payee entry. `side` is twice the leg, plus 1 for the payee.
+    `asset` is 0 for all invalid codes. `number` counts the entries per account and asset, from
     1. The cumulative outflow is `out_minor` + `out_turns` · 2**63, so two rows give a period's
     totals.
     """
@@ -163,11 +171,12 @@ class Tables:
     tiers: Table
     """Each change to an account's tier, with the previous tier in `before`."""
     waits: Table
-    """One row per payment that was ever held, keyed by digest, with its details and deadline.
+    """One row per leg of each payment that was ever pending, with its details and deadline.
 
-    `ended` is the position of its final outcome, or NULL while it is held. `decision` is the
-    position of the last settled `Decide` for it. Under dual approval, `first_decision` is the one
-    before.
+    `state` is the `PendingState` that it waited in. Every state except QUEUED reserves the amount.
+    `ended` is the position of its final outcome, or NULL while it is pending. `decision` is the
+    position of the last settled `Decide` or `Resolve` for it. Under dual approval, `first_decision`
+    is the one before.
     """
     flows: Table
     """Each bank's totals sent and received per 15-minute interval, asset (0: none) and reason (0:
@@ -180,6 +189,8 @@ class Tables:
     """Each bank's total balance per asset at the end of every 15-minute interval in which it
     changed.
     """
+    pending: PendingTables
+    controls: ControlTables
 
 
 def tables_of(generation: int) -> Tables:
@@ -219,6 +230,8 @@ def tables_of(generation: int) -> Tables:
         waits,
         flows,
         holdings,
+        pending_tables(metadata, generation),
+        control_tables(metadata, generation),
     )
 
 
@@ -272,6 +285,7 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
         f"payments_{generation}",
         metadata,
         Column("position", Number, primary_key=True, autoincrement=False),
+        Column("leg", SmallInteger, primary_key=True, autoincrement=False),
         Column("kind", SmallInteger, nullable=False),
         Column("payer", Integer, nullable=False),
         Column("payee", Integer),
@@ -285,6 +299,8 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
         Column("digest_end", Number, nullable=False),
         Column("findings", LargeBinary),
         Column("request", LargeBinary),
+        Column("payer_minor", Number),
+        sqlite_with_rowid=False,
     )
     columns = payments.c
     Index(f"payments_id_{generation}", columns.id_end)
@@ -296,6 +312,7 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
         ("findings", (columns.position,), columns.findings.is_not(None)),
         ("request", (columns.request,), columns.request.is_not(None)),
         ("issues", (columns.asset, columns.position), columns.kind == NUMBER_OF[Issue]),
+        ("removals", (columns.position,), columns.kind.in_(REMOVAL_KINDS)),
     ):
         Index(f"payments_{name}_{generation}", *keys, sqlite_where=where, postgresql_where=where)
     entries = Table(
@@ -344,11 +361,13 @@ def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
 
 
 def _waits(metadata: MetaData, generation: int) -> Table:
-    """Define the table of current and past held payments."""
+    """Define the table of current and past pending payments."""
     waits = Table(
         f"waits_{generation}",
         metadata,
         Column("digest", LargeBinary, primary_key=True),
+        Column("leg", SmallInteger, primary_key=True, autoincrement=False),
+        Column("state", SmallInteger, nullable=False),
         Column("position", Number, nullable=False),
         Column("payer", Integer, nullable=False),
         Column("payee", Integer, nullable=False),
@@ -364,6 +383,7 @@ def _waits(metadata: MetaData, generation: int) -> Table:
     still = waits.c.ended.is_(None)
     Index(f"waits_open_{generation}", waits.c.position, sqlite_where=still, postgresql_where=still)
     Index(f"waits_payer_{generation}", waits.c.payer, waits.c.position)
+    Index(f"waits_ended_{generation}", waits.c.payer, waits.c.ended)
     return waits
 
 

@@ -11,8 +11,10 @@ from typing import Final, TypeAlias
 import msgspec
 from sqlalchemy import ColumnElement, Table, and_
 
+from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
+from tallystick.network.proofs.aml_findings import DECISIONS, Finding2
 from tallystick.network.proofs.receipts import Cause, Finding, Status
-from tallystick.network.wire.transactions.codec import KIND_NAMES
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 
 
 class UnknownStatus(IntEnum):
@@ -31,13 +33,15 @@ STATUS_NAMES: Final[dict[int, str]] = {
 """The name of each status in JSON documents."""
 
 _STATUSES: Final = {int(each): each for each in Status}
+_ROW_FIELDS: Final = 8
+"""The number of fields in the stored finding of a limit row. Older rules have six."""
 _CAUSES: Final = frozenset(map(int, Cause))
 _decode_findings: Final = msgspec.msgpack.Decoder(tuple[Finding, ...]).decode
 
 
 def status_of(kind: int, status: int, cause: int) -> EntryStatus:
     """Return the status of a row of `payments`, or `UNKNOWN` if the row cannot be interpreted."""
-    if kind in KIND_NAMES and cause in _CAUSES:
+    if kind in ALL_KIND_NAMES and cause in _CAUSES:
         return _STATUSES.get(status, UnknownStatus.UNKNOWN)
     return UnknownStatus.UNKNOWN
 
@@ -47,7 +51,7 @@ def is_known(payments: Table) -> ColumnElement[bool]:
     release recognizes.
     """
     return and_(
-        payments.c.kind.in_(sorted(KIND_NAMES)),
+        payments.c.kind.in_(sorted(ALL_KIND_NAMES)),
         payments.c.status.in_(sorted(_STATUSES)),
         payments.c.cause.in_(sorted(_CAUSES)),
     )
@@ -61,6 +65,17 @@ def known_findings(encoded: bytes) -> tuple[Finding, ...]:
         return _decode_findings(encoded)
     except msgspec.ValidationError:
         return tuple(filter(None, map(_known_finding, msgspec.msgpack.decode(encoded))))
+
+
+def limit_findings(encoded: bytes) -> tuple[Finding2, ...]:
+    """Decode the findings of limit rows and restrictions among a payment's stored findings."""
+    return tuple(
+        Finding2(rule, version, outcome, unit, window_s, observed, threshold, headroom)
+        for rule, version, outcome, observed, threshold, headroom, unit, window_s in (
+            fields for fields in msgspec.msgpack.decode(encoded) if len(fields) == _ROW_FIELDS
+        )
+        if outcome < len(DECISIONS) and (rule == RESTRICTION_RULE or row_rule(rule) is not None)
+    )
 
 
 def _known_finding(fields: object) -> Finding | None:

@@ -6,10 +6,12 @@ and `asset.exponent` gives the number of decimal places.
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
-from tallystick.network.proofs.receipts import Finding
+from tallystick.network.proofs.aml_findings import Finding2
+from tallystick.network.proofs.receipts import Finding, Status
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.unknown_entries import EntryStatus
 
@@ -36,11 +38,29 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class HoldOutcome:
-    """The digest and final outcome of a payment that was held for review or queued for funds."""
+    """The digest and final outcome of a payment that was pending."""
 
     digest: bytes
     ended: Place | None
     """Position of the final outcome, or None while the payment is pending."""
+
+
+@dataclass(frozen=True, slots=True)
+class LegDetail:
+    """What identifies a line of an instruction, a seizure or a redemption."""
+
+    kind: int
+    """The wire tag of the transaction's kind."""
+    leg: int
+    """The index in the instruction's legs."""
+    is_payer: bool
+
+    def fields(self, moved_minor: int, paid_minor: int) -> dict[str, Any]:
+        """Return the further JSON fields of a line with this balance change and settled amount."""
+        found = {"kind": ALL_KIND_NAMES[self.kind].lower(), "leg": self.leg}
+        if not self.is_payer:
+            return found | {"side": "payee"}
+        return found | {"side": "payer", "reserved_change_minor": str(paid_minor - moved_minor)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,14 +72,14 @@ class Line:
     """The block's timestamp."""
     account: bytes
     other: Party | None
-    """The counterparty, or None for an issuance."""
+    """The counterparty, or None for an issuance or a redemption."""
     asset: Asset
     moved_minor: int
     """The change in the account's balance: negative for a debit, and 0 if no funds moved."""
     balance_minor: int
     """The balance after this payment."""
     asked_minor: int
-    """The requested amount."""
+    """The amount paid if the payment settled, and otherwise the amount requested."""
     status: EntryStatus
     reason: RejectReason | None
     cause: int
@@ -74,12 +94,27 @@ class Line:
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
     waited: HoldOutcome | None = None
-    """For a held or queued payment, its digest and final outcome."""
+    """For a pending payment, its digest and final outcome."""
+    limit_findings: tuple[Finding2, ...] = ()
+    """The findings of limit rows and restrictions. The first leg has those of the whole payment."""
+    detail: LegDetail | None = None
+    """None for a plain payment or an issuance."""
+
+    @property
+    def paid_minor(self) -> int:
+        """The amount that settled: positive if the account received it, and negative if it paid.
+
+        Unlike `moved_minor`, it ignores funds that were reserved or released.
+        """
+        if self.status is not Status.SETTLED:
+            return 0
+        is_payer = self.moved_minor <= 0 if self.detail is None else self.detail.is_payer
+        return -self.asked_minor if is_payer else self.asked_minor
 
 
 @dataclass(frozen=True, slots=True)
 class KnownPayment:
-    """The outcome of one transaction of any kind, as recorded on the ledger."""
+    """The recorded outcome of one transaction of any kind, or of one of its legs."""
 
     place: Place
     time_ms: int
@@ -102,7 +137,11 @@ class KnownPayment:
     refunds: Place | None = None
     """Position of the payment that this one refunds."""
     waited: HoldOutcome | None = None
-    """For a held or queued payment, its digest and final outcome."""
+    """For a pending payment, its digest and final outcome."""
+    limit_findings: tuple[Finding2, ...] = ()
+    """The findings of limit rows and restrictions. The first leg has those of the whole payment."""
+    leg: int = 0
+    """The index in the instruction's legs. The payee, asset and amount are those of this leg."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,8 +170,11 @@ class Balance:
 
     asset: Asset
     balance_minor: int
+    """The available amount."""
     since: Place | None
     """Position of the account's last payment in this asset, or None if there is none."""
+    reserved_minor: int = 0
+    """The further amount that pending payments have reserved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,14 +262,16 @@ class Position:
     asset: Asset
     balance_minor: int
     own_minor: int
-    """The balance of the bank's root account."""
+    """The available balance of the bank's root account."""
+    own_reserved_minor: int = 0
+    """The funds that the root account's pending payments have reserved."""
 
     @property
     def customers_minor(self) -> int:
         """The total in all accounts except the root account, including funds reserved for held
         payments.
         """
-        return self.balance_minor - self.own_minor
+        return self.balance_minor - self.own_minor - self.own_reserved_minor
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +289,8 @@ class Supply:
     """The amount issued since the requested time."""
     cap_minor: int
     """The supply cap."""
+    redeemed_minor: int = 0
+    """The amount redeemed since the requested time. `issued_minor` is net of all redemptions."""
 
     @property
     def circulating_minor(self) -> int:
@@ -450,6 +496,8 @@ class Case:
     """The payer's typical activity. Set only for reviewers and supervisors."""
     since_held: tuple[PayerActivity, ...] | None = None
     """For reviewers and supervisors, while the payment is held."""
+    legs: tuple[KnownPayment, ...] = ()
+    """For an instruction, all of its legs. `payment` is the first."""
 
 
 @dataclass(frozen=True, slots=True)

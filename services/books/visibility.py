@@ -42,7 +42,7 @@ class PaymentDetail(StrEnum):
     RULED = "ruled"
     """That an AML rule rejected the payment, and which rule."""
     FINDINGS = "findings"
-    """The AML findings, including their amounts."""
+    """The AML findings, including those of limit rows, screening and restrictions."""
     RECEIPT = "receipt"
     """The full receipt, which includes the findings."""
     REDACTED_RECEIPT = "redacted receipt"
@@ -114,6 +114,41 @@ VISIBLE_COMPLIANCE: Final[Mapping[ComplianceRole, frozenset[ComplianceDetail]]] 
 )
 """What each role may see. Most of a bank's staff must not know that a customer is investigated."""
 
+
+class ControlSide(StrEnum):
+    """A viewer's relationship to an account that has limit rows or restrictions."""
+
+    SUPERVISOR = "supervisor"
+    OWN_BANK = "account's bank"
+    HOLDER = "account holder"
+    """A token bound to the account."""
+    OTHER = "other"
+
+
+class ControlDetail(StrEnum):
+    """A part of an account's controls that can be shown or hidden."""
+
+    VISIBLE_ROWS = "visible rows"
+    """The limit rows in force that are marked as visible to customers."""
+    HIDDEN_ROWS = "hidden rows"
+    """All other limit rows, who changed any row and when, bank roles, and replays of a change."""
+    RESTRICTIONS = "restrictions"
+    """Restrictions and their history, including review flags and amounts blocked by screening."""
+    CUSTOMERS = "customers"
+    """Which accounts belong to one customer."""
+
+
+VISIBLE_CONTROLS: Final[Mapping[ControlSide, frozenset[ControlDetail]]] = MappingProxyType(
+    {
+        ControlSide.SUPERVISOR: frozenset(ControlDetail),
+        ControlSide.OWN_BANK: frozenset(ControlDetail),
+        ControlSide.HOLDER: frozenset({ControlDetail.VISIBLE_ROWS}),
+        ControlSide.OTHER: frozenset(),
+    }
+)
+"""What each side may see. The network's rows apply to every bank's accounts, so every bank sees
+them."""
+
 RULED: Final = frozenset(
     {
         RejectReason.CAP_PER_PAYMENT,
@@ -173,6 +208,18 @@ class Viewer:
         """Return whether the viewer may read this account's history."""
         ours = self.bank is not None and self.bank == participant
         return self.everything or ours or account in self.accounts
+
+    def may_see_controls(
+        self, detail: ControlDetail, bank: int | None, account: bytes | None = None
+    ) -> bool:
+        """Return whether the viewer may see a part of a bank's or its `account`'s controls."""
+        if self.everything:
+            side = ControlSide.SUPERVISOR
+        elif bank is not None and self.bank == bank:
+            side = ControlSide.OWN_BANK
+        else:
+            side = ControlSide.HOLDER if account in self.accounts else ControlSide.OTHER
+        return detail in VISIBLE_CONTROLS[side]
 
     def may_see(self, detail: ComplianceDetail, *, compliance: bool = False) -> bool:
         """Return whether the viewer may see a part of the compliance records.

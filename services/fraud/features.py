@@ -212,7 +212,8 @@ class PaymentHistory:
     def take(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
         invariant(
-            payment.position > self.position,
+            payment.position > self.position
+            or (payment.leg > 0 and payment.position == self.position),
             "payment was recorded twice or out of order",
             now=payment.position,
             before=self.position,

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.services.books.queries.reserved_funds import is_review_case
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, verdicts
 from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
@@ -53,7 +54,7 @@ def read_alert_labels(look: ReadSnapshot) -> AlertLabels:
     notices, waits, ends = NOTICES.c, look.tables.waits.c, look.tables.payments.c
     run = look.connection.execute
     high = {row.position: row.bank for row in run(select(notices.position, notices.bank).where(notices.is_high))}  # fmt: skip
-    decided = select(waits.position, ends.cause).join(look.tables.payments, ends.position == waits.ended)  # fmt: skip
+    decided = select(waits.position, ends.cause).join(look.tables.payments, ends.position == waits.ended).where(is_review_case(look))  # fmt: skip
     words = {
         row.position: (high[row.position], row.cause == Cause.DENIED)
         for row in run(decided.where((ends.cause == int(Cause.DENIED)) | (ends.status == int(Status.SETTLED))))

@@ -73,6 +73,8 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     tier: int = UNSPECIFIED
     """The payer's limit tier at that time."""
     payee_tier: int = UNSPECIFIED
+    leg: int = 0
+    """The index in an instruction's legs, which share one position."""
 
 
 class LabelledPayment(Struct, frozen=True, gc=False):

@@ -13,7 +13,7 @@ from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
 from tallystick.network.proofs.receipts import INTERIM, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Issue
+from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.queries.active_limits import limits_by_height
@@ -32,7 +32,8 @@ from tallystick.services.fraud.payment_record import (
 BEFORE_ALL: Final = -1
 """The position before the first payment."""
 
-_ISSUE: Final = NUMBER_OF[Issue]
+_NOT_BY_PAYER: Final = (NUMBER_OF[Issue], NUMBER_OF[Seize])
+"""The kinds that move money without the decision of an account holder."""
 _UNAUTHORISED_REASONS: Final = [reason.number for reason in UNAUTHORISED]
 """Rejection reasons for payments that the payer did not authorize. These are skipped, so that an
 attacker cannot alter another account's history.
@@ -68,16 +69,19 @@ class PaymentBatch:
 
 
 def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
-    """Return up to `payments_max` payments after `position`."""
+    """Return up to `payments_max` payments after `position`.
+
+    Each leg is one payment. A batch is longer if it would otherwise end between two legs.
+    """
     payments, blocks = look.tables.payments, look.tables.blocks
     payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
     assets, rows, newest = look.tables.assets, payments.c, last_position_in(look.as_of.height)
-    found = look.connection.execute(
+    wanted = (
         select(
             rows.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
             rows.amount_minor, rows.status, rows.cause, _tier_then(look, payer.c.number, payer.c.tier),
             payer.c.participant, rows.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
-            func.coalesce(_tier_then(look, payee.c.number, payee.c.tier), UNSPECIFIED),
+            func.coalesce(_tier_then(look, payee.c.number, payee.c.tier), UNSPECIFIED), rows.leg,
         )
         .join_from(payments, blocks, blocks.c.height == height_in(rows.position))
         .join(payer, payer.c.number == rows.payer)
@@ -86,26 +90,29 @@ def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> Paym
         .where(
             rows.position > position,
             rows.position <= newest,
-            rows.kind != _ISSUE,
+            rows.kind.not_in(_NOT_BY_PAYER),
             is_known(payments),
             rows.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),
         )
-        .order_by(rows.position)
-        .limit(payments_max)
-    ).all()  # fmt: skip
+        .order_by(rows.position, rows.leg)
+    )  # fmt: skip
+    found = list(look.connection.execute(wanted.limit(payments_max)))
+    if len(found) == payments_max:
+        rest = wanted.where(rows.position == found[-1].position, rows.leg > found[-1].leg)
+        found += look.connection.execute(rest)
     limits = _caps(limits_by_height(look))
     read = []
     for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *others in found:
-        bank, digest_end, payee_bank, payee_tier = others
+        bank, digest_end, payee_bank, payee_tier, leg = others
         went = _classify_outcome(status, cause)
         if went is not None:
             limit = limits(place >> INDEX_BITS).get((code, tier), NO_LIMIT)
             read.append(
                 ObservedPayment(
                     place, time_ms, payer_id, payee_id, code, amount, went, limit, bank, digest_end,
-                    payee_bank=payee_bank, tier=tier, payee_tier=payee_tier,
+                    payee_bank=payee_bank, tier=tier, payee_tier=payee_tier, leg=leg,
                 )
             )  # fmt: skip
     until = newest if len(found) < payments_max else found[-1].position

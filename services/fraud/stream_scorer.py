@@ -129,10 +129,10 @@ class ScoringStream:
             self._record.rule_alerts += alerts
             self.progress.rule_alerts += len(alerts)
             self._record.count(scores, self.watch.digest, new[-1].position)
-            by_position = {each.payment.position: each for each in scores}
+            by_leg = {(each.payment.position, each.payment.leg): each for each in scores}
             for each in new:
                 signed = None if self._answers is None else self._answers.ordered(each)
-                if (scored := signed or by_position.get(each.position)) is not None:
+                if (scored := signed or by_leg.get((each.position, each.leg))) is not None:
                     self.progress.noticed += self._record.notice(each, scored)
             self.progress.payments += len(new)
         self._until = payments[-1].position

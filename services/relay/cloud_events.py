@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 from urllib.parse import quote
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 TYPE: Final = "tallystick.entry.v1"
 """The CloudEvents type. Fields may be added; any other change requires a new version number."""
@@ -45,6 +45,11 @@ class Finding(msgspec.Struct, frozen=True):
     observed_minor: Minor
     threshold_minor: Minor
     headroom_minor: Minor
+    measure: str | UnsetType = UNSET
+    unit: str | UnsetType = UNSET
+    source: str | UnsetType | None = UNSET
+    per_customer: bool | UnsetType = UNSET
+    window_s: int | UnsetType = UNSET
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -55,7 +60,9 @@ class Entry(msgspec.Struct, frozen=True):
     # The fields match an entry in the books API, except for `advice` and `reference`. Those can
     # change later, and an event is immutable.
     account: Annotated[Hex, Meta(description="The account of this entry; also the message key.")]
-    other: Annotated[Party | None, Meta(description="The counterparty; null for an issuance.")]
+    other: Annotated[
+        Party | None, Meta(description="The counterparty; null for an issuance or a redemption.")
+    ]
     asset: Annotated[str, Meta(description="The asset code, such as USD.")]
     exponent: Annotated[int, Meta(description="The asset's number of decimal places.")]
     moved_minor: Annotated[
@@ -88,10 +95,19 @@ class Entry(msgspec.Struct, frozen=True):
         str | None,
         Meta(description="The ledger position of the payment that this payment refunds."),
     ] = None
+    kind: Annotated[
+        str | UnsetType,
+        Meta(description="instruction, seize or redeem; absent for a plain payment."),
+    ] = UNSET
+    leg: Annotated[int | UnsetType, Meta(description="With `kind`, the index of the leg.")] = UNSET
+    side: Annotated[str | UnsetType, Meta(description="With `kind`, payer or payee.")] = UNSET
+    reserved_change_minor: Annotated[
+        Minor | UnsetType, Meta(description="With side payer, the change in reserved funds.")
+    ] = UNSET
 
 
 class Event(msgspec.Struct, frozen=True):
-    """An account entry and its payment leg: 0 for the payer, 1 for the payee."""
+    """An account entry and its side: 0 for the payer and 1 for the payee, plus twice the leg."""
 
     entry: Entry
     leg: int

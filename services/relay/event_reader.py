@@ -12,6 +12,7 @@ from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
+from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.aml_findings import DECISIONS
@@ -26,12 +27,16 @@ from tallystick.services.books.queries.index_ranges import (
     settled,
     side_range,
 )
+from tallystick.services.books.queries.limit_findings import finding_document
 from tallystick.services.books.queries.name_lookup import assets, parties
+from tallystick.services.books.queries.payment_refs import refunds_in, request_in
+from tallystick.services.books.queries.row_mapping import DETAILED
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
     known_findings,
+    limit_findings,
     status_of,
 )
 from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, ViewerSide
@@ -52,8 +57,10 @@ class EventFilter:
         event.
         """
         if self.for_bank:
-            return VISIBLE_DETAILS[ViewerSide.PAYER_BANK if leg == PAYER else ViewerSide.PAYEE_BANK]
-        return VISIBLE_DETAILS[ViewerSide.PAYER if leg == PAYER else ViewerSide.PAYEE]
+            return VISIBLE_DETAILS[
+                ViewerSide.PAYER_BANK if leg % 2 == PAYER else ViewerSide.PAYEE_BANK
+            ]
+        return VISIBLE_DETAILS[ViewerSide.PAYER if leg % 2 == PAYER else ViewerSide.PAYEE]
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +101,7 @@ def events_after(
         .limit(1)
     ).scalar()
     until = newest if end is None else end
-    found: list[tuple[Any, ...]] = []
+    found: list[Any] = []
     for leg in (PAYER, PAYEE):
         conditions = [] if leg == PAYER else [settled(look)]
         if wanted.participant is not None:
@@ -102,7 +109,7 @@ def events_after(
             conditions.append(of_bank(look, account, wanted.participant))
         within = rows.position.between(after.position + 1, until)
         legs = side_range(look, leg, (within,), conditions).found.order_by(rows.position)
-        found += map(tuple, look.connection.execute(legs).columns(*_COLUMNS))
+        found += look.connection.execute(legs).columns(*_COLUMNS)
     found.sort(key=itemgetter(0, 1))
     time_ms = look.as_of.time_ms if end is None else _time_ms(look, place_at(end).height)
     return EventBatch(_events(look, wanted, found), place_at(until), time_ms, look.as_of)
@@ -117,25 +124,25 @@ def _time_ms(look: ReadSnapshot, height: int) -> int:
 
 _COLUMNS: Final = (
     "position", "side", "account", "other", "asset", "moved_minor", "balance_minor", "amount_minor", "status", "reason", "id", "findings",
-    "time_ms", "kind", "cause",
+    "time_ms", "kind", "cause", "request", "leg", "payer", "payee",
 )  # fmt: skip
 """The row's columns in the order in which `_events` unpacks them. Access by name would double the
 processing time.
 """
+_REQUEST: Final = _COLUMNS.index("request")
 
 
-def _events(
-    look: ReadSnapshot, wanted: EventFilter, rows: Sequence[tuple[Any, ...]]
-) -> list[Event]:
+def _events(look: ReadSnapshot, wanted: EventFilter, rows: Sequence[Any]) -> list[Event]:
     numbers = {row[2] for row in rows} | {row[3] for row in rows}
     people = {
         number: Party(party.account.hex(), party.participant, party.bank)
         for number, party in parties(look, numbers).items()
     }
     codes = assets(look, {row[4] for row in rows})
-    found = []
-    for position, leg, own, other, code, moved, balance, amount, *outcome in rows:
-        number, why, id_, seen, ms, kind, cause = outcome
+    found, refunds = [], refunds_in(look, [row for row in rows if row[_REQUEST] is not None])
+    for row in rows:
+        position, leg, own, other, code, moved, balance, amount, *outcome = row
+        number, why, id_, seen, ms, kind, cause, request, *_ = outcome
         shown, asset, status = wanted.shown(leg), codes[code], status_of(kind, number, cause)
         if number == Status.HELD and PaymentDetail.WAITS not in shown:
             continue
@@ -157,6 +164,16 @@ def _events(
             id=id_.hex(),
             findings=_findings(seen) if seen and PaymentDetail.FINDINGS in shown else (),
         )
+        if request is not None:
+            paid, refunded = request_in(row), refunds.get((position, leg // 2))
+            entry = replace(
+                entry,
+                request=paid.hex() if paid else None,
+                refunds=str(refunded) if refunded else None,
+            )
+        if kind in DETAILED and not is_unknown:
+            detail = view_models.LegDetail(kind, leg // 2, leg % 2 == PAYER)
+            entry = replace(entry, **detail.fields(moved, -amount * (number == Status.SETTLED)))
         found.append(Event(entry, leg))
     return found
 
@@ -175,7 +192,7 @@ def _place(position: int) -> str:
 
 
 def _findings(seen: bytes) -> tuple[Finding, ...]:
-    return tuple(
+    of_rules = (
         Finding(
             rule=f"R{each.rule:02}",
             version=each.version,
@@ -186,3 +203,4 @@ def _findings(seen: bytes) -> tuple[Finding, ...]:
         )
         for each in known_findings(seen)
     )
+    return *of_rules, *(Finding(**finding_document(each)) for each in limit_findings(seen))

@@ -180,6 +180,15 @@ BOOKS_API = {
         "GET /v1/payments/{account}/{id}",
         "GET /v1/receipts/{account}/{id}",
     ),
+    **rows(allow(READERS), "GET /v1/pending", "GET /v1/limits"),
+    **rows(
+        allow(INSTITUTIONS),
+        "GET /v1/limits/changes",
+        "GET /v1/restrictions",
+        "GET /v1/restrictions/changes",
+    ),
+    "POST /v1/limits/replay": allow(INSTITUTIONS, 400),
+    "GET /v1/accounts/{account}/customer": allow(OWN_BANK | SUPERVISORS),
     # The account did not receive the payment at this position.
     "GET /v1/accounts/{account}/returns/{place}": allow(OWNERS, 404),
     **rows(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),

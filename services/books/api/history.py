@@ -24,6 +24,7 @@ from tallystick.services.books.api.query_parameters import (
     query_of,
 )
 from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries.payments import payment_legs
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
@@ -126,11 +127,12 @@ async def _payment(request: web.Request, which: Place | tuple[bytes, bytes]) -> 
 
     def found(
         look: ReadSnapshot, viewer: Viewer
-    ) -> tuple[view_models.KnownPayment, view_models.AsOf]:
-        return queries.payment(look, viewer, which), look.as_of
+    ) -> tuple[tuple[view_models.KnownPayment, ...], view_models.AsOf]:
+        return payment_legs(look, viewer, which), look.as_of
 
-    one, as_of = await ask(request, found, viewer_in(request))
-    return etag_response(request, serializers.payment_document(one), as_of)
+    legs, as_of = await ask(request, found, viewer_in(request))
+    document = serializers.payment_document(legs[0]) | serializers.legs_field(legs)
+    return etag_response(request, document, as_of)
 
 
 def _cursors(

@@ -1,20 +1,27 @@
 """Schemas, route and handler for listing the payments made for a payment request."""
 
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
 
+from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.parameters import path_bytes
 from tallystick.server.http.route import Route
+from tallystick.services.books import view_models
 from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import ask, viewer_in
 from tallystick.services.books.api.etag_responses import etag_response
+from tallystick.services.books.api.pending import PendingPayment, pending_document
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
-from tallystick.services.books.api.schemas import AsOf, Line, Minor, Model, PlaceText
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.api.schemas import AsOf, Line, Minor, Model, PlaceText, optional
+from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.books.queries import payment_requests
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.pending import PendingQuery, pending_payments
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.visibility import Viewer
 
 
 class ProcessingPayment(Model):
@@ -35,6 +42,8 @@ class RequestPayments(Model):
     next: PlaceText | None
     """Pass it as `after` to get the next page; null on the last page."""
     processing: list[ProcessingPayment]
+    authorized: list[PendingPayment] | None = optional()
+    """Open authorizations for the request. Absent if there are none."""
     as_of: AsOf
 
 
@@ -66,9 +75,22 @@ async def request_payments(request: web.Request) -> web.Response:
     account, commitment = path_bytes(request, "account", 20), path_bytes(request, "commitment", 32)
     query = query_of(request, frozenset({"after", MIN_HEIGHT}))
     after = parse_place(query["after"]) if "after" in query else None
-    page, processing = await ask(
-        request, payment_requests.request_payments, viewer_in(request), account, commitment, after
+    viewer = viewer_in(request)
+    return etag_response(
+        request, *await ask(request, _document, viewer, account, commitment, after)
     )
+
+
+def _document(
+    look: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+) -> tuple[dict[str, Any], view_models.AsOf]:
+    page, processing = payment_requests.request_payments(look, viewer, account, commitment, after)
+    wanted = PendingQuery(account, PendingState.CAPTURE, commitment, limit=LIMIT_MAX)
+    authorized = [
+        pending_document(each)
+        for each in pending_payments(look, viewer, wanted).lines
+        if each.legs[0].payee.account == account
+    ]
     document = {
         "lines": [serializers.event_document(line) for line in page.lines],
         "next": serializers.place_of(page.next),
@@ -82,4 +104,4 @@ async def request_payments(request: web.Request) -> web.Response:
             for each in processing
         ],
     }
-    return etag_response(request, document, page.as_of)
+    return document | ({"authorized": authorized} if authorized else {}), look.as_of

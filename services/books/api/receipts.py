@@ -8,12 +8,14 @@ from aiohttp import web
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
+from tallystick.network.wire.errors import Refused
 from tallystick.server.http.parameters import path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import ask, viewer_in
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
 from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.queries.pending import outcome_for_party
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.receipt_redaction import receipt_for
 from tallystick.services.books.view_models import AsOf
@@ -45,5 +47,11 @@ async def _receipt(request: web.Request, which: Place | tuple[bytes, bytes]) -> 
 def _found(
     look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]
 ) -> tuple[Receipt, AsOf]:
-    payment = queries.payment(look, viewer, which)
-    return receipt_for(look, viewer, payment), look.as_of
+    try:
+        place = queries.payment(look, viewer, which).place
+    except Refused:
+        shared = None if isinstance(which, Place) else outcome_for_party(look, viewer, *which)
+        if shared is None:
+            raise
+        place = shared
+    return receipt_for(look, viewer, place), look.as_of

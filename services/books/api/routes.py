@@ -16,9 +16,11 @@ from tallystick.server.http.schemas import HealthResponse
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.access_log import ACCESS_LOG_ROUTES
 from tallystick.services.books.api.cases import CASE_ROUTES
+from tallystick.services.books.api.controls import CONTROL_ROUTES
 from tallystick.services.books.api.fraud_alerts import FRAUD_ALERT_ROUTES
 from tallystick.services.books.api.payees import PAYEES_ROUTES
 from tallystick.services.books.api.payment_requests import REQUESTS_ROUTES
+from tallystick.services.books.api.pending import PENDING_ROUTES
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
 from tallystick.services.books.api.returns import RETURNS_ROUTES
 from tallystick.services.books.api.table_export import WORKBOOK
@@ -339,6 +341,8 @@ ROUTES: tuple[Route, ...] = (
     *PAYEES_ROUTES,
     *REQUESTS_ROUTES,
     *RETURNS_ROUTES,
+    *PENDING_ROUTES,
+    *CONTROL_ROUTES,
     *CASE_ROUTES,
     *ACCESS_LOG_ROUTES,
 )
@@ -383,6 +387,8 @@ _QUERY: Final[Mapping[str, str]] = {
     "amount_max": _NUMBER,
     "since": _MOMENT,
     "until": _MOMENT,
+    "type": "^(authorization|deal|queued)$",
+    "request": "^(0x)?[0-9a-fA-F]{64}$",
     "digest": "^[0-9a-fA-F]{64}$",
     "time": _MOMENT,
     "height": _NUMBER,

@@ -7,9 +7,9 @@ position (`place`) such as `48210-17` never changes, and serves as both a paging
 offset.
 """
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
-from pydantic import BaseModel, ConfigDict, StringConstraints
+from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
 from tallystick.server.http.schemas import Document, Hex
 
@@ -29,8 +29,23 @@ KindName: TypeAlias = Literal[
     "decide",
     "attest",
     "appoint",
+    "change_policy",
+    "link_customer",
+    "restrict",
+    "seize",
+    "instruction",
+    "resolve",
+    "redeem",
+    "manage_queue",
+    "set_calendar",
+    "extend_day",
     "unknown",
 ]
+
+
+def optional() -> Any:
+    """Declare a field that is absent from the JSON unless it has a value."""
+    return Field(default=None, exclude_if=lambda value: value is None)
 
 
 class Model(BaseModel):
@@ -65,6 +80,13 @@ class Finding(Model):
     observed_minor: Minor
     threshold_minor: Minor
     headroom_minor: Minor
+    measure: str | None = optional()
+    """For a limit row, its measure; `restriction` for a restriction. The next fields need it."""
+    unit: str | None = optional()
+    """The unit of the three numbers: `minor`, `count` or `basis_points`."""
+    source: Literal["network", "bank", "account"] | None = optional()
+    per_customer: bool | None = optional()
+    window_s: int | None = optional()
 
 
 class _Outcome(Model):
@@ -97,7 +119,7 @@ class Line(_Outcome):
 
     account: Hex
     other: Party | None
-    """The counterparty; null for an issuance."""
+    """The counterparty; null for an issuance or a redemption."""
     asset: str
     exponent: int
     moved_minor: Minor
@@ -105,7 +127,13 @@ class Line(_Outcome):
     balance_minor: Minor
     """The account's balance after the payment."""
     amount_minor: Minor
-    """The amount of the payment, whether or not it settled."""
+    """The amount of the payment, whether or not it settled. For a capture, the amount captured."""
+    kind: Literal["instruction", "seize", "redeem"] | None = optional()
+    """Absent for a plain payment or an issuance, as are the next fields."""
+    leg: int | None = optional()
+    side: Literal["payer", "payee"] | None = optional()
+    reserved_change_minor: Minor | None = optional()
+    """For the payer, the change in reserved funds. Released funds are not income."""
 
 
 class Event(Line):
@@ -126,11 +154,15 @@ class Payment(_Outcome):
     asset: str | None
     exponent: int | None
     amount_minor: Minor | None
+    leg: int | None = optional()
+    """For an instruction, the leg that this document describes."""
 
 
 class OnePayment(Payment):
     """The response to a lookup of a single payment."""
 
+    legs: list[Payment] | None = optional()
+    """For an instruction, all legs that you may see."""
     as_of: AsOf
 
 
@@ -215,6 +247,8 @@ class Case(Model):
     """The payer's activity since the hold. Visible to the payer's bank and supervisors while the
     payment is held.
     """
+    legs: list[Payment] | None = optional()
+    """For an instruction, all of its legs."""
 
 
 class Cases(Model):
@@ -236,6 +270,8 @@ class Balance(Model):
     balance_minor: Minor
     since: PlaceText | None
     """The position of the last payment that changed the balance."""
+    reserved_minor: Minor | None = optional()
+    """Funds reserved for pending payments, which `balance_minor` excludes. Absent if 0."""
 
 
 class Balances(Model):

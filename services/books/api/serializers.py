@@ -5,7 +5,7 @@ Access control happens earlier: the `queries` package has already cleared any fi
 may not see.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -13,10 +13,12 @@ import msgspec
 from tallystick.network.proofs import receipts
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.codec import KIND_NAMES
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books import view_models
 from tallystick.services.books.api import schemas
 from tallystick.services.books.cursor import Place
+from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
+from tallystick.services.books.queries.limit_findings import finding_document
 from tallystick.services.books.queries.rejection_advice import advice_for
 from tallystick.services.books.unknown_entries import STATUS_NAMES, EntryStatus
 
@@ -32,28 +34,38 @@ def event_document(line: view_models.Line) -> dict[str, Any]:
     """Serialize a history entry for streams, webhooks and histories, with the fields and order of
     `schemas.Line`.
     """
-    return _outcome(line) | {
+    document = _outcome(line) | {
         "account": line.account.hex(),
-        "other": _party(line.other),
+        "other": party_document(line.other),
         "asset": line.asset.code,
         "exponent": line.asset.exponent,
         "moved_minor": str(line.moved_minor),
         "balance_minor": str(line.balance_minor),
         "amount_minor": str(line.asked_minor),
     }
+    if line.detail is None:
+        return document
+    return document | line.detail.fields(line.moved_minor, line.paid_minor)
 
 
 def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
     """Serialize a payment with the fields and order of `schemas.Payment`."""
     asset, amount = payment.asset, payment.asked_minor
-    return _outcome(payment) | {
-        "kind": KIND_NAMES.get(payment.kind, "unknown").lower(),
-        "payer": _party(payment.payer),
-        "payee": _party(payment.payee),
+    document = _outcome(payment) | {
+        "kind": ALL_KIND_NAMES.get(payment.kind, "unknown").lower(),
+        "payer": party_document(payment.payer),
+        "payee": party_document(payment.payee),
         "asset": None if asset is None else asset.code,
         "exponent": None if asset is None else asset.exponent,
         "amount_minor": None if amount is None else str(amount),
     }
+    return document | {"leg": payment.leg} if payment.kind == INSTRUCTION else document
+
+
+def legs_field(legs: Sequence[view_models.KnownPayment]) -> dict[str, Any]:
+    """Return the field `legs` for the legs of an instruction, and no field for any other kind."""
+    is_instruction = bool(legs) and legs[0].kind == INSTRUCTION
+    return {"legs": list(map(payment_document, legs))} if is_instruction else {}
 
 
 def case_document(case: view_models.Case) -> dict[str, Any]:
@@ -65,7 +77,11 @@ def case_document(case: view_models.Case) -> dict[str, Any]:
         "until_ms": case.until_ms,
         "ended": None if case.ended is None else payment_document(case.ended),
         "decisions": [
-            {"place": str(each.place), "time_ms": each.time_ms, "officer": _party(each.officer)}
+            {
+                "place": str(each.place),
+                "time_ms": each.time_ms,
+                "officer": party_document(each.officer),
+            }
             for each in case.decisions
         ],
         "usual": None
@@ -78,6 +94,7 @@ def case_document(case: view_models.Case) -> dict[str, Any]:
             "to_this_payee": usual.to_this_payee,
         },
         "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+        **legs_field(case.legs),
     }
 
 
@@ -106,7 +123,7 @@ def _outcome(of: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
         "reference": of.reference,
         "request": None if of.request is None else of.request.hex(),
         "refunds": place_of(of.refunds),
-        "findings": [_finding(each) for each in of.findings],
+        "findings": [*map(_finding, of.findings), *map(finding_document, of.limit_findings)],
     }
 
 
@@ -128,7 +145,8 @@ def _finding(finding: receipts.Finding) -> dict[str, Any]:
     }
 
 
-def _party(party: view_models.Party | None) -> dict[str, Any] | None:
+def party_document(party: view_models.Party | None) -> dict[str, Any] | None:
+    """Serialize an account with the fields of `schemas.Party`."""
     if party is None:
         return None
     return {
@@ -153,6 +171,7 @@ def balances_of(balances: Iterable[view_models.Balance]) -> list[schemas.Balance
             exponent=each.asset.exponent,
             balance_minor=str(each.balance_minor),
             since=place_of(each.since),
+            reserved_minor=str(each.reserved_minor) if each.reserved_minor else None,
         )
         for each in balances
     ]

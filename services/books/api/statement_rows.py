@@ -6,6 +6,9 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.projection.decoded_transactions import REDEEM, SEIZE
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import AsOf, Line, Totals
 
@@ -35,6 +38,13 @@ COLUMNS: Final = (
 """Statement columns. Height and index are separate, because spreadsheets read `12-5` as a date.
 Programs depend on these names; add new columns at the end.
 """
+
+_ENTRIES: Final[dict[object, str]] = {
+    SEIZE: "seizure",
+    REDEEM: "redemption",
+    RejectReason.AWAITING_CAPTURE: "authorization",
+    RejectReason.AWAITING_COUNTERPARTY: "deal commitment",
+}
 
 _READ_FIRST: Final = (
     "entry", "time", "counterparty_name", "counterparty_bank", "reference", "asset", "amount", "balance", "status", "reason", "payment_amount",
@@ -86,10 +96,17 @@ def _balance(entry: str, found: StatementHead, totals: Totals) -> Row:
     )
 
 
+def _entry(line: Line) -> str:
+    """Name what a line records. Legs and captures are payments, like any other."""
+    if line.detail is None:
+        return "payment"
+    return _ENTRIES.get(line.reason if line.status is Status.HELD else line.detail.kind, "payment")
+
+
 def _payment(line: Line) -> Row:
     other, exponent, refunds = line.other, line.asset.exponent, line.refunds
     return _row(
-        entry="payment",
+        entry=_entry(line),
         time=TimestampCell(line.time_ms),
         account=line.account.hex(),
         counterparty=None if other is None else other.account.hex(),

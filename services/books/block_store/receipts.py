@@ -63,7 +63,7 @@ class ReceiptBuilder:
         """Return the position at which the held payment with this digest was first ordered."""
         current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
         waits = tables_of(self._connection.execute(current).scalar_one()).waits.c
-        began = select(waits.position).where(waits.digest == digest)
+        began = select(waits.position).where(waits.digest == digest).limit(1)
         return place_at(self._connection.execute(began).scalar_one())
 
     def _body(self, place: Place) -> bytes:

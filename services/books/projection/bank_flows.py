@@ -1,13 +1,13 @@
 """Maintains each bank's totals sent and received per 15-minute interval as blocks are written.
 
 These intervals align with midnight in every time zone, and a year of them is still fast to read.
-Only transfers count as settled, because an issuance is not an interbank payment. Rejected
+Each leg counts as one payment. Issuances and redemptions are not interbank payments. Rejected
 transactions of every kind are counted under their reason.
 """
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from sqlalchemy import Connection, and_, bindparam, insert, select, update
 
@@ -38,7 +38,14 @@ Net: TypeAlias = dict[tuple[int, int, int], int]
 """Maps (interval, bank, asset) to the amount received minus the amount sent."""
 
 
-def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move]) -> Net:
+class NettingPass(NamedTuple):
+    """Queued payments that settled as one step, so that only their net amounts used liquidity."""
+
+    quarter: int
+    moves: list[Move]
+
+
+def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move | NettingPass]) -> Net:
     """Add payment outcomes to each bank's sent and received totals per 15-minute interval. Return
     the net balance changes that the settled payments caused.
 
@@ -50,7 +57,10 @@ def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move]) -> 
     known = _read(connection, tables, {move[0] for move in moves})
     sums: Sums = defaultdict(lambda: [0] * len(_SUMS), {key: [*row] for key, row in known.items()})
     for move in moves:
-        _add(sums, move)
+        if isinstance(move, NettingPass):
+            _add_pass(sums, move)
+        else:
+            _add(sums, move)
     keys = ("quarter", "bank", "asset", "reason")
     changed = [
         dict(zip((f"its_{name}" for name in keys), key, strict=True))
@@ -89,6 +99,15 @@ def _read(connection: Connection, tables: Tables, quarters: Iterable[int]) -> Su
         (row.quarter, row.bank, row.asset, row.reason): [getattr(row, name) for name in _SUMS]
         for row in rows
     }
+
+
+def _add_pass(sums: Sums, netted: NettingPass) -> None:
+    keys = {(netted.quarter, move[1] or 0, move[3], SETTLED) for move in netted.moves}
+    lowest = {key: sums[key][3] for key in keys}
+    for move in netted.moves:
+        _add(sums, move)
+    for key, before in lowest.items():
+        sums[key][3] = min(before, _net(sums[key]))
 
 
 def _add(sums: Sums, move: Move) -> None:

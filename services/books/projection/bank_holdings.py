@@ -1,7 +1,7 @@
 """Maintains each bank's total balance per asset for every 15-minute interval in which it changed.
 
-A bank's position at any time is then one index lookup, however many customers it has. Money never
-leaves the network, so the sum over all banks equals the amount issued.
+A bank's position at any time is then one index lookup, however many customers it has. The sum over
+all banks equals the amount issued, less the amount redeemed.
 """
 
 from sqlalchemy import Connection, select, update

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from sqlalchemy import Connection, select, update
 
+from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.money import decimals_of
 from tallystick.services.books.certified_block import Block
@@ -20,8 +21,10 @@ from tallystick.services.books.projection.address_index import assign_addresses,
 from tallystick.services.books.projection.bank_flows import add_flows
 from tallystick.services.books.projection.bank_holdings import add_holdings
 from tallystick.services.books.projection.bulk_insert import insert_rows
-from tallystick.services.books.projection.holds import write_decisions, write_ends
-from tallystick.services.books.projection.row_builder import RowBatch, build_row_batch
+from tallystick.services.books.projection.controls import write_controls
+from tallystick.services.books.projection.pending import write_pending
+from tallystick.services.books.projection.row_batch import RowBatch
+from tallystick.services.books.projection.row_builder import build_row_batch
 from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
 from tallystick.services.books.projection.writer_cache import WriterCache
 from tallystick.services.books.tables import CHUNK_ENTRIES, FORMAT, GENERATIONS, Tables, tables_of
@@ -107,9 +110,8 @@ def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]
     _write_changes(connection, tables, sheet)
     insert_rows(connection, tables.payments, sheet.payments)
     insert_rows(connection, tables.entries, sheet.entries)
-    insert_rows(connection, tables.waits, sheet.waits)
-    write_decisions(connection, tables, sheet.decisions)
-    write_ends(connection, tables, sheet.ends)
+    write_pending(connection, tables, sheet.pending)
+    write_controls(connection, tables, sheet.controls)
     insert_rows(
         connection,
         tables.stretches,
@@ -160,23 +162,26 @@ def _write_changes(connection: Connection, tables: Tables, sheet: RowBatch) -> N
 
 
 def _stretch(
-    connection: Connection, tables: Tables, account: int, asset: int, position: int
+    connection: Connection, tables: Tables, account: int, asset: int, position: int, number: int
 ) -> tuple[int, ...]:
     """Return a summary row with the lowest balance in a fixed-size chunk of an account's history.
 
-    The row is for the `stretches` table, and covers the `CHUNK_ENTRIES` entries that end at
-    `position`.
+    The row is for the `stretches` table, and covers the `CHUNK_ENTRIES` entries that end with
+    entry `number`, and any further legs at its `position`.
     """
     entries = tables.entries
     last = (
-        select(entries.c.balance_minor, entries.c.position)
+        select(entries.c.balance_minor, entries.c.position, entries.c.number)
         .where(
             entries.c.account == account, entries.c.asset == asset, entries.c.position <= position
         )
         .order_by(entries.c.position.desc(), entries.c.side.desc())
-        .limit(CHUNK_ENTRIES)
+        .limit(CHUNK_ENTRIES + LEGS_MAX)
         .subquery()
     )
-    lowest = select(last).order_by(last.c.balance_minor, last.c.position).limit(1)
+    chunk = select(last.c.balance_minor, last.c.position).where(
+        last.c.number > number - CHUNK_ENTRIES
+    )
+    lowest = chunk.order_by(last.c.balance_minor, last.c.position).limit(1)
     lowest_minor, lowest_at = connection.execute(lowest).one()
     return account, asset, position, lowest_minor, lowest_at

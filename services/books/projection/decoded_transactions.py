@@ -10,15 +10,27 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, Source
+from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
-from tallystick.network.wire.transactions import Decide, Issue, Payment, Transaction, Transfer
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Issue,
+    Payment,
+    Redeem,
+    Seize,
+    Transaction,
+    Transfer,
+)
 from tallystick.network.wire.transactions.codec import NUMBER_OF, decode_canonical
 from tallystick.services.books.certified_block import Block
 
 TRANSFER: Final = NUMBER_OF[Transfer]
 ISSUE: Final = NUMBER_OF[Issue]
 PAYMENT: Final = NUMBER_OF[Payment]
-DECIDE: Final = NUMBER_OF[Decide]
+SEIZE: Final = NUMBER_OF[Seize]
+INSTRUCTION: Final = NUMBER_OF[Instruction]
+REDEEM: Final = NUMBER_OF[Redeem]
 
 
 class RawTransfer(Struct, array_like=True, frozen=True, gc=False):
@@ -46,6 +58,13 @@ class RawFinding(Struct, array_like=True, frozen=True, gc=False):
     observed_minor: int
     threshold_minor: int
     headroom_minor: int
+
+
+class RawRowFinding(RawFinding, array_like=True, frozen=True, gc=False):
+    """The finding of a limit row or restriction. Its numbers are in `unit`."""
+
+    unit: int
+    window_s: int
 
 
 class RawOutcome(Struct, array_like=True, frozen=True, gc=False):
@@ -77,17 +96,41 @@ def _found(shown: bytes) -> tuple[RawFinding, ...]:
 
     Percentages are in basis points.
     """
-    return tuple(
-        [
-            RawFinding(
-                each.rule, each.version, each.outcome, each.observed, each.threshold, each.headroom
-            )
-            for each in SHOWN_FINDINGS.decode_own(shown).findings
-            if each.unit in (Unit.MINOR, Unit.BASIS_POINTS)
-        ]
-    )
+    found: list[RawFinding] = []
+    for each in SHOWN_FINDINGS.decode_own(shown).findings:
+        shared = each.rule, each.version, each.outcome, each.observed, each.threshold, each.headroom
+        if each.rule >= _FIRST_ROW_RULE:
+            found.append(RawRowFinding(*shared, each.unit, each.window_s))
+        elif each.unit in (Unit.MINOR, Unit.BASIS_POINTS):
+            found.append(RawFinding(*shared))
+    return tuple(found)
 
 
+def notable_findings(findings: tuple[RawFinding, ...]) -> bytes | None:
+    """Encode a payment's AML findings for storage if any of them is notable, and otherwise return
+    None.
+
+    A finding is notable if the rule's result was not ALLOW, or if at least 80% of a limit was used.
+    The 80% test does not apply to scores and other attested values.
+    """
+    for each in findings:
+        is_near = 5 * each.observed_minor >= 4 * each.threshold_minor > 0
+        if each.outcome or (is_near and each.rule not in _NOT_QUANTITIES):
+            return _encode(findings)
+    return None
+
+
+_FIRST_ROW_RULE: Final = 100 * Source.NETWORK
+_NOT_QUANTITIES: Final = frozenset(
+    {R28, RESTRICTION_RULE}
+    | {
+        100 * source + each.number
+        for source in Source
+        for each in MEASURES.values()
+        if each.attested
+    }
+)
+_encode = msgspec.msgpack.Encoder().encode
 _paid = msgspec.msgpack.Decoder(RawTransfer).decode
 _ended = msgspec.msgpack.Decoder(RawOutcome).decode
 
@@ -107,5 +150,5 @@ def pairs_of(block: Block) -> list[Pair]:
 
 
 def deferred_outcomes_of(block: Block) -> list[RawOutcome]:
-    """Return the outcomes of earlier held payments that ended in this block."""
+    """Return the outcomes of the pending payments that ended in this block."""
     return [_ended(leaf) for leaf in block.outcomes[len(block.bodies) :]]

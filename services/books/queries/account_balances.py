@@ -78,7 +78,7 @@ def accounts_with_balances(
 
 
 def _nonzero(held: Sequence[Balance]) -> tuple[Balance, ...]:
-    return tuple(each for each in held if each.balance_minor)
+    return tuple(each for each in held if each.balance_minor or each.reserved_minor)
 
 
 def _select_by_balance(

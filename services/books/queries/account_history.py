@@ -30,6 +30,7 @@ from tallystick.services.books.queries.page_cache import (
     cached_page,
     has_no_activity_since,
 )
+from tallystick.services.books.queries.reserved_funds import reserved_at
 from tallystick.services.books.queries.running_totals import running_totals_at
 from tallystick.services.books.queries.totals_cache import BALANCES, cached_sums
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -50,11 +51,11 @@ def balances(
     height = resolve_height(look, at)
 
     def compute() -> tuple[Balance, ...]:
-        found = []
+        found, reserved = [], reserved_at(look, number, last_position_in(height))
         for asset, named in assets(look, assets_held(look, number)).items():
             then = running_totals_at(look, number, asset, last_position_in(height))
             since = None if then.position is None else place_at(then.position)
-            found.append(Balance(named, then.balance_minor, since))
+            found.append(Balance(named, then.balance_minor, since, reserved[asset]))
         return tuple(sorted(found, key=lambda balance: balance.asset.code))
 
     return cached_sums(look, (account, number), ("balances",), height, BALANCES, compute)

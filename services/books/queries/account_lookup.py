@@ -14,12 +14,13 @@ from tallystick.contracts.aml import Window, headroom
 from tallystick.contracts.aml.active_limits import rules_of
 from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hour_of
 from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.active_limits import current_limits
-from tallystick.services.books.queries.index_ranges import assets_held, of_bank
+from tallystick.services.books.queries.index_ranges import assets_held, of_bank, removals, settled
 from tallystick.services.books.queries.name_lookup import (
     assets,
     bank_name,
@@ -182,7 +183,7 @@ def _usages(look: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Us
     for account, asset in pairs:
         now = running_totals_at(look, account, asset, last_position_in(look.as_of.height))
         sent_minor = now.sent_since(running_totals_at(look, account, asset, since - 1))
-        sent_minor -= _held_total(look, account, asset, since)
+        sent_minor -= _uncounted_total(look, account, asset, since)
         window = Window(hour_of(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
         left = headroom(rules, tiers[account], window, codes[asset].code, time_ms)
         yield Usage(
@@ -195,20 +196,31 @@ def _usages(look: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Us
         )
 
 
-def _held_total(look: ReadSnapshot, account: int, asset: int, since: int) -> int:
-    """Return the total of the account's payments held for review since position `since`.
+def _uncounted_total(look: ReadSnapshot, account: int, asset: int, since: int) -> int:
+    """Return by how much an account's debits since position `since` exceed what rule R04 counts.
 
-    Held payments are reviewed manually, so they never count toward a limit, whatever their outcome.
+    Review holds, seizures and redemptions never count. A queued payment counts when it enters the
+    queue, but is debited when it settles.
     """
-    waits = look.tables.waits.c
-    amounts = look.connection.scalars(
-        select(waits.amount_minor).where(
-            waits.payer == account,
-            waits.asset == asset,
-            waits.position.between(since, last_position_in(look.as_of.height)),
-        )
+    waits, payments = look.tables.waits.c, look.tables.payments.c
+    end = last_position_in(look.as_of.height)
+    own = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
+    begun, is_queued = waits.position.between(since, end), waits.state == int(PendingState.QUEUED)
+    funded = select(payments.position).where(payments.position == waits.ended, settled(look))
+    removed = select(payments.amount_minor).where(
+        removals(look),
+        payments.position.between(since, end),
+        payments.payer == account,
+        payments.asset == asset,
+        settled(look),
     )
-    return sum(amounts)
+    parts = (
+        (1, own.where(begun, waits.state == int(PendingState.REVIEW))),
+        (1, removed),
+        (1, own.where(is_queued, waits.ended.between(since, end), funded.exists())),
+        (-1, own.where(is_queued, begun)),
+    )
+    return sum(sign * sum(look.connection.scalars(amounts)) for sign, amounts in parts)
 
 
 def _tiers(look: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:

@@ -14,7 +14,7 @@ from sqlalchemy import literal_column, select
 from tallystick.network.proofs.governance_records import Limit, in_force, limits_after
 from tallystick.network.wire.errors import broken
 from tallystick.network.wire.genesis import RuleEntry
-from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -101,8 +101,10 @@ def rule_changes(look: ReadSnapshot) -> tuple[SettledChange, ...]:
 
 @lru_cache(maxsize=1_024)
 def decode_change(body: bytes) -> Change:
-    """Decode a governance change from its signed bytes."""
+    """Decode a governance change from its signed bytes, without any limit rows that it sets."""
     change = decode_canonical(body)
+    if isinstance(change, ChangePolicy):
+        return Change(**{name: getattr(change, name) for name in Change.__struct_fields__})
     return (
         change
         if isinstance(change, Change)

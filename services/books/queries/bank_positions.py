@@ -1,22 +1,24 @@
 """Queries for each bank's total holdings and for the supply of each asset.
 
-Funds of held or queued payments still count toward the payer's bank. A bank sees only itself, and a
+Reserved funds still count toward the payer's bank. A bank sees only itself, and a
 supervisor sees all banks.
 """
 
 from collections.abc import Iterable, Mapping
 
-from sqlalchemy import func, select
+from sqlalchemy import ColumnElement, func, select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.projection.bank_flows import QUARTER_MS
+from tallystick.services.books.projection.decoded_transactions import REDEEM
 from tallystick.services.books.queries.active_limits import rule_changes
-from tallystick.services.books.queries.index_ranges import issued
+from tallystick.services.books.queries.index_ranges import issued, removals
 from tallystick.services.books.queries.name_lookup import account_number, assets, bank_name
 from tallystick.services.books.queries.periods import height_at
+from tallystick.services.books.queries.reserved_funds import reserved_at
 from tallystick.services.books.queries.running_totals import running_totals_at
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Position, Supply
@@ -41,7 +43,12 @@ def positions(look: ReadSnapshot, viewer: Viewer, bank: int | None = None) -> tu
         root = account_number(look, account_id(chain, ParticipantId(participant), 0))
         own = running_totals_at(look, root, asset, last_position_in(look.as_of.height))
         name = bank_name(look, participant)
-        found.append(Position(participant, name, codes[asset], balance_minor, own.balance_minor))
+        reserved_minor = reserved_at(look, root, last_position_in(look.as_of.height))[asset]
+        found.append(
+            Position(
+                participant, name, codes[asset], balance_minor, own.balance_minor, reserved_minor
+            )
+        )
     return tuple(sorted(found, key=lambda each: (each.asset.code, each.participant)))
 
 
@@ -60,7 +67,9 @@ def supplies(look: ReadSnapshot, viewer: Viewer, since_ms: int) -> tuple[Supply,
         select(table.number, table.code, table.issuer).where(table.exponent.is_not(None))
     ).all()
     codes = assets(look, [row.number for row in known])
-    fresh = _issued_since(look, codes, since_ms)
+    fresh = _settled_since(look, codes, since_ms, issued(look))
+    redemptions = removals(look) & (look.tables.payments.c.kind == REDEEM)
+    redeemed = _settled_since(look, codes, since_ms, redemptions)
     found = [
         Supply(
             asset=codes[row.number],
@@ -70,6 +79,7 @@ def supplies(look: ReadSnapshot, viewer: Viewer, since_ms: int) -> tuple[Supply,
             with_issuer_minor=held.get((row.issuer, row.number), 0),
             fresh_minor=fresh[row.number],
             cap_minor=caps[row.code],
+            redeemed_minor=redeemed[row.number],
         )
         for row in known
         if row.code in caps
@@ -99,7 +109,9 @@ def _held(look: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     return {(row.number, row.asset): row.minor for row in rows if row.minor is not None}
 
 
-def _issued_since(look: ReadSnapshot, numbers: Iterable[int], since_ms: int) -> Mapping[int, int]:
+def _settled_since(
+    look: ReadSnapshot, numbers: Iterable[int], since_ms: int, of_kind: ColumnElement[bool]
+) -> Mapping[int, int]:
     payments = look.tables.payments.c
     first, last = (
         first_position_in(height_at(look, since_ms - 1) + 1),
@@ -109,7 +121,7 @@ def _issued_since(look: ReadSnapshot, numbers: Iterable[int], since_ms: int) -> 
         number: int(
             look.connection.scalar(
                 select(func.sum(payments.amount_minor)).where(
-                    issued(look),
+                    of_kind,
                     payments.asset == number,
                     payments.position.between(first, last),
                     payments.status == int(Status.SETTLED),

@@ -16,7 +16,7 @@ from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Change, NewLimit
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
 from tallystick.services.books.cursor import INDEX_BITS, Place, place_at
 from tallystick.services.books.queries.active_limits import (
     decode_change,
@@ -104,6 +104,7 @@ def current_roles(look: ReadSnapshot, viewer: Viewer | None = None) -> dict[str,
         if settled.height <= look.as_of.height:
             for role in settled.change.roles:
                 held[role.role] = role.holder, settled.height + 1
+    held = {role: each for role, each in held.items() if each[0] != NO_ACCOUNT}
     held.setdefault(COMPLIANCE, held[GOVERNOR])
     people = parties_by_account(look, {account for account, _ in held.values()})
     return {role: (people[account], since) for role, (account, since) in sorted(held.items())}
@@ -218,8 +219,10 @@ class _ChangeReader:
                 ChangeKind.ROLE,
                 next_,
                 role=role.role,
-                holder_before=None if before is None else people.get(before),
-                holder=people[role.holder],
+                holder_before=None
+                if before is None or before == NO_ACCOUNT
+                else people.get(before),
+                holder=None if role.holder == NO_ACCOUNT else people[role.holder],
                 after_ms=role.after_ms,
             )
 

@@ -14,9 +14,16 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
-from tallystick.services.books.queries.index_ranges import of_bank, payment_range
+from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
+from tallystick.services.books.queries.index_ranges import (
+    is_payer_entry,
+    of_bank,
+    of_entry,
+    payment_range,
+)
 from tallystick.services.books.queries.name_lookup import account_number, parties
 from tallystick.services.books.queries.payer_activity import activity_since
+from tallystick.services.books.queries.reserved_funds import is_review_case
 from tallystick.services.books.queries.row_mapping import payments_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import (
@@ -66,7 +73,7 @@ def decided(
 def count_expiring_holds(look: ReadSnapshot, before_ms: int) -> int:
     """Return the number of held payments, across all banks, that will expire before `before_ms`."""
     waits = look.tables.waits.c
-    still = waits.ended.is_(None), waits.until_ms < before_ms
+    still = waits.ended.is_(None), waits.until_ms < before_ms, is_review_case(look)
     return look.connection.scalar(select(func.count()).where(*still)) or 0
 
 
@@ -92,7 +99,7 @@ def _page(
     if not 1 <= limit <= CASES_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CASES_MAX}.")
     position = look.tables.waits.c.position
-    visible = select(look.tables.waits).where(wanted, _own(look, viewer))
+    visible = select(look.tables.waits).where(wanted, is_review_case(look), _own(look, viewer))
     later = visible if after is None else visible.where(position > after.position)
     rows = look.connection.execute(later.order_by(position).limit(limit + 1)).all()
     has_more, total = len(rows) > limit, len(rows)
@@ -107,7 +114,8 @@ def _cases(
 ) -> tuple[Case, ...]:
     end = last_position_in(look.as_of.height)
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
-    found = payments_at(look, viewer, positions)
+    legs = legs_at(look, viewer, positions)
+    found = {position: each[0] for position, each in legs.items()}
     decisions = _decisions(look, rows)
     is_reviewer = usual and not viewer.is_customer
     open_holds = [row for row in rows if row.ended is None or row.ended > end]
@@ -135,6 +143,7 @@ def _cases(
                 decisions=decisions.get(row.digest, ()) if decides else (),
                 usual=_typical_activity(look, row) if decides and usual else None,
                 since_held=activity.get(row.digest) if decides else None,
+                legs=tuple(legs[row.position]) if payment.kind == INSTRUCTION else (),
             )
         )
     return tuple(cases)
@@ -153,13 +162,22 @@ def _own(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
 def payments_at(
     look: ReadSnapshot, viewer: Viewer, positions: set[int]
 ) -> Mapping[int, KnownPayment]:
-    """Return the payments at these positions that the viewer may see."""
+    """Return the first visible leg of the payment at each of these positions."""
+    return {position: legs[0] for position, legs in legs_at(look, viewer, positions).items()}
+
+
+def legs_at(
+    look: ReadSnapshot, viewer: Viewer, positions: set[int]
+) -> Mapping[int, Sequence[KnownPayment]]:
+    """Return the legs that the viewer may see at each of these positions, in order."""
     if not positions:
         return {}
     statement = payment_range(look, (), ()).found
-    position = look.tables.payments.c.position
-    rows = look.connection.execute(statement.where(position.in_(sorted(positions)))).all()
-    return {payment.place.position: payment for payment in payments_of(look, viewer, rows)}
+    payments, found = look.tables.payments.c, dict[int, list[KnownPayment]]()
+    there = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)
+    for each in payments_of(look, viewer, look.connection.execute(there).all()):
+        found.setdefault(each.place.position, []).append(each)
+    return found
 
 
 def _decisions(
@@ -215,11 +233,11 @@ def _typical_activity(look: ReadSnapshot, row: Any) -> TypicalActivity:
     first = look.connection.scalar(since) or 0
     sent = look.connection.execute(
         select(payments.amount_minor, payments.payee)
-        .join_from(look.tables.entries, look.tables.payments, payments.position == entries.position)
+        .join_from(look.tables.entries, look.tables.payments, of_entry(look))
         .where(
             entries.account == row.payer,
             entries.asset == row.asset,
-            entries.side == 0,
+            is_payer_entry(look),
             entries.position.between(first_position_in(first), row.position - 1),
             payments.status == int(Status.SETTLED),
         )

@@ -21,22 +21,22 @@ from sqlalchemy import (
     select,
 )
 
-from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_OF
-from tallystick.services.books.projection.holds import WAITS
 from tallystick.services.books.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.index_scan import IndexRange
 from tallystick.services.books.queries.name_lookup import asset_exists, asset_number
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.tables import REMOVAL_KINDS
 
 Conditions = Sequence[ColumnElement[bool]]
 ISSUE: Final = NUMBER_OF[Issue]
 """Transaction kind of an issuance. It has no payer entry because no balance is debited."""
 PAYER: Final = 0
 PAYEE: Final = 1
-"""The two sides of a payment, as stored in `entries.side`."""
+"""The two sides of a payment, which `entries.side` adds to twice the leg."""
 
 
 def assets_held(look: ReadSnapshot, account: int) -> list[int]:
@@ -47,6 +47,18 @@ def assets_held(look: ReadSnapshot, account: int) -> list[int]:
     """
     entries = look.tables.entries.c
     return _distinct_values(look, entries.asset, entries.account == account)
+
+
+def of_entry(look: ReadSnapshot) -> ColumnElement[bool]:
+    """Return the SQL condition that joins an entry to the row of its leg in `payments`."""
+    entries, payments = look.tables.entries.c, look.tables.payments.c
+    leg = entries.side.bitwise_rshift(literal_column("1"))
+    return and_(payments.position == entries.position, payments.leg == leg)
+
+
+def is_payer_entry(look: ReadSnapshot) -> ColumnElement[bool]:
+    """Return a SQL condition for the entries on the payer's side of a leg."""
+    return look.tables.entries.c.side.bitwise_and(literal_column("1")) == PAYER
 
 
 def entry_ranges(
@@ -60,7 +72,7 @@ def entry_ranges(
         if not asset_exists(look, chosen):
             more.append(payments.asset == chosen)
             chosen = NO_ASSET
-    joined = entries.join(look.tables.payments, payments.position == entries.c.position)
+    joined = entries.join(look.tables.payments, of_entry(look))
     for each in assets_held(look, account):
         if chosen in (None, each):
             here = and_(entries.c.account == account, entries.c.asset == each)
@@ -103,20 +115,21 @@ def side_range(
     issue, is_settled, pays = payments.kind == ISSUE, settled(look), side == PAYER
     account = payments.payer if pays else payments.payee
     other = payments.payee if pays else case((issue, None), else_=payments.payer)
-    has_entry = or_(not_(issue), not_(is_settled)) if pays else is_settled
-    moved_minor = (
-        _payer_balance_change(look) if pays else case((is_settled, payments.amount_minor), else_=0)
-    )
+    paid = and_(is_settled, payments.payee.is_not(None))
+    has_entry = or_(not_(issue), not_(is_settled)) if pays else paid
+    debit_minor = func.coalesce(payments.payer_minor, -payments.amount_minor)
+    moved_minor = debit_minor if pays else payments.amount_minor
+    entry_side = payments.leg + payments.leg + literal_column(str(side))
     entries = look.tables.entries.c
     balance = select(entries.balance_minor).where(
         entries.account == account,
         entries.asset.in_((payments.asset, literal_column(str(NO_ASSET)))),
         entries.position == payments.position,
-        entries.side == side,
+        entries.side == entry_side,
     )
     columns: tuple[ColumnElement[Any], ...] = (
         account.label("account"),
-        literal_column(str(side)).label("side"),
+        entry_side.label("side"),
         other.label("other"),
         moved_minor.label("moved_minor"),
         balance.scalar_subquery().label("balance_minor"),
@@ -129,22 +142,6 @@ def side_range(
         position=payments.position,
         filtered=bool(conditions),
         scattered=bool(within),
-    )
-
-
-def _payer_balance_change(look: ReadSnapshot) -> ColumnElement[int]:
-    """Return a SQL expression for the change in the payer's balance, as recorded in `entries`.
-
-    A held payment is debited immediately, and credited back if it does not settle.
-    """
-    payments, is_settled = look.tables.payments.c, settled(look)
-    waited = payments.cause != int(Cause.TRANSACTION)
-    leaves = or_(is_settled, payments.status.in_(sorted(WAITS)))
-    return case(
-        (and_(waited, is_settled), 0),
-        (waited, payments.amount_minor),
-        (leaves, -payments.amount_minor),
-        else_=0,
     )
 
 
@@ -161,6 +158,11 @@ def issued(look: ReadSnapshot) -> ColumnElement[bool]:
     partial index exactly, so that the database uses that index.
     """
     return look.tables.payments.c.kind == literal_column(str(ISSUE))
+
+
+def removals(look: ReadSnapshot) -> ColumnElement[bool]:
+    """Return the predicate of the partial index on seizures and redemptions."""
+    return look.tables.payments.c.kind.in_([literal_column(str(each)) for each in REMOVAL_KINDS])
 
 
 def distinct_reasons(look: ReadSnapshot) -> list[int]:
@@ -223,6 +225,7 @@ def _payment_rows(look: ReadSnapshot, source: FromClause, *more: ColumnElement[A
         payments.id,
         payments.findings,
         payments.request,
+        payments.leg,
         blocks.c.time_ms,
         *more,
     ).select_from(source.outerjoin(blocks, blocks.c.height == height_in(payments.position)))

@@ -8,10 +8,12 @@ both SQLite and PostgreSQL can walk the primary key.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, Select
 
+from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payment_lookup import positions_of
@@ -24,8 +26,10 @@ STEPS: Final = (512, 2_048, 4_096)
 SCANNED_ROWS_MAX: Final = sum(STEPS)
 SCATTERED: Final = 4
 """Cost of reading one scattered row, relative to reading one of many adjacent rows."""
-SIDES_MAX: Final = 8
-"""Maximum number of rows that an account can have at one position. Pages never split them."""
+SIDES_USUAL: Final = 8
+"""Rows read beyond a page to find the end of its last position. Pages never split a position."""
+SIDES_MAX: Final = 2 * LEGS_MAX + 1
+"""The same for a second attempt, which covers both sides of every leg."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +47,7 @@ class IndexRange:
     """A contiguous range of rows in an index, in ledger order."""
 
     found: Select[Any]
-    """Selects the matching rows. Must include the columns `position` and `side`."""
+    """Selects the matching rows. Must include the columns `position` (first), `leg` and `side`."""
     looked: Select[Any]
     """Selects the `position` of every row in the range, whether or not it matches."""
     position: ColumnElement[int]
@@ -86,7 +90,20 @@ def search(
 
     If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
     """
-    newest_first, enough = wanted.newest_first, wanted.limit + SIDES_MAX
+    found = _search(look, ranges, span, wanted, wanted.limit + SIDES_USUAL)
+    if len(found.rows) < wanted.limit + SIDES_USUAL:
+        return found
+    return _search(look, ranges, span, wanted, wanted.limit + SIDES_MAX)
+
+
+def _search(
+    look: ReadSnapshot,
+    ranges: Sequence[IndexRange],
+    span: PositionSpan,
+    wanted: PaymentQuery,
+    enough: int,
+) -> FoundRows:
+    newest_first = wanted.newest_first
     if span.only is not None or not any(range_.filtered for range_ in ranges):
         return truncate_page(_merged(look, ranges, span, newest_first, enough), wanted.limit, None)
     rows: list[Row[Any]] = []
@@ -143,15 +160,16 @@ def _merged(
     """Merge the matching rows of several index ranges in ledger order, and return the first `limit`
     of them.
 
-    There is one row per ledger position and side (payer or payee).
+    There is one row per ledger position, leg and side (payer or payee).
     """
     rows = [
         row
         for range_ in ranges
         for row in _within(look, range_, range_.found, span, newest_first, limit, 0)
     ]
-    if len(ranges) > 1:
-        rows.sort(key=lambda row: (row.position, row.side), reverse=newest_first)
+    if rows and (len(ranges) > 1 or len({row[0] for row in rows}) < len(rows)):
+        order = itemgetter(*map(rows[0]._fields.index, ("position", "leg", "side")))
+        rows.sort(key=order, reverse=newest_first)
     return rows[:limit]
 
 

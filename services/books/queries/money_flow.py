@@ -7,9 +7,9 @@ from typing import Any, Final
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cases.views import AssetFlow, Counterparty, MoneyFlow
+from tallystick.services.books.case_views import AssetFlow, Counterparty, MoneyFlow
 from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.index_ranges import assets_held, of_entry
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.periods import height_at
@@ -73,7 +73,7 @@ def _entries(look: ReadSnapshot, own: Collection[int], period_ms: tuple[int, int
     last = last_position_in(min(height_at(look, period_ms[1]), look.as_of.height))
     settled = (
         select(look.tables.entries, payments.amount_minor.label("asked_minor"))
-        .join(look.tables.payments, payments.position == entries.position)
+        .join(look.tables.payments, of_entry(look))
         .where(payments.status == int(Status.SETTLED), entries.position <= last)
         .order_by(entries.position.desc())
         .limit(ENTRIES_MAX + 1)
@@ -93,7 +93,7 @@ def _entries(look: ReadSnapshot, own: Collection[int], period_ms: tuple[int, int
 
 def _amount(row: Any) -> int:
     """Return what an entry paid. A released payment moves reserved funds, not the balance."""
-    return int(abs(row.amount_minor) or row.asked_minor or 0)
+    return int(row.asked_minor or 0)
 
 
 def _counterparties(

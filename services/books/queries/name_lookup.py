@@ -81,6 +81,15 @@ def assets(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, As
     return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
 
 
+def assets_by_code(look: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
+    """Return the asset for each code that is in the tables."""
+    table = look.tables.assets.c
+    rows = look.connection.execute(
+        select(table.code, table.exponent).where(table.code.in_(set(codes)))
+    )
+    return {code: Asset(code, exponent or 0) for code, exponent in rows}
+
+
 def account_number(look: ReadSnapshot, account: bytes) -> int:
     """Return an account's internal number, or `UNKNOWN_ACCOUNT_NUMBER` if no transaction has
     mentioned it.

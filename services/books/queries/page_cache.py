@@ -59,6 +59,7 @@ class _Row(msgspec.Struct, array_like=True, gc=False):
     id: bytes
     findings: bytes | None
     request: bytes | None
+    leg: int
     time_ms: int
 
 

@@ -12,8 +12,14 @@ from sqlalchemy import select
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.projection.writer_cache import NO_ASSET
-from tallystick.services.books.queries.index_ranges import PAYER, assets_held, settled
+from tallystick.services.books.queries.index_ranges import (
+    assets_held,
+    is_payer_entry,
+    of_entry,
+    settled,
+)
 from tallystick.services.books.queries.name_lookup import assets
+from tallystick.services.books.queries.reserved_funds import is_review
 from tallystick.services.books.queries.row_mapping import AnyRow
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, PayerActivity
@@ -48,20 +54,21 @@ def _later_payments(look: ReadSnapshot, payer: int, after: int) -> Mapping[Asset
     entries, payments, waits = look.tables.entries.c, look.tables.payments.c, look.tables.waits.c
     end = last_position_in(look.as_of.height)
     columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
-    paid = columns.join_from(
-        look.tables.entries, look.tables.payments, payments.position == entries.position
-    ).where(
+    paid = columns.join_from(look.tables.entries, look.tables.payments, of_entry(look)).where(
         entries.account == payer,
-        entries.side == PAYER,
+        is_payer_entry(look),
         entries.position.between(after + 1, end),
         settled(look),
     )
     held = columns.add_columns(waits.asset).join_from(
-        look.tables.waits, look.tables.payments, payments.position == waits.position
+        look.tables.waits,
+        look.tables.payments,
+        (payments.position == waits.position) & (payments.leg == waits.leg),
     )
     open_holds = look.connection.execute(
         held.where(
             waits.payer == payer,
+            is_review(look),
             waits.position.between(after + 1, end),
             waits.ended.is_(None) | (waits.ended > end),
         )

@@ -10,9 +10,11 @@ from typing import Final
 
 from sqlalchemy import and_, select
 
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.index_ranges import PAYEE, side_range
+from tallystick.services.books.queries.index_scan import SIDES_MAX, truncate_page
 from tallystick.services.books.queries.name_lookup import assets, require_readable_account
 from tallystick.services.books.queries.row_mapping import lines_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -46,20 +48,26 @@ def request_payments(
     if after is not None:
         within.append(payments.position > after.position)
     query = side_range(look, PAYEE, within, ()).found
-    rows = look.connection.execute(query.order_by(payments.position).limit(LIMIT_MAX + 1)).all()
-    shown = rows[:LIMIT_MAX]
-    following = place_at(shown[-1].position) if len(rows) > LIMIT_MAX else None
-    page = Page(lines_of(look, viewer, shown), look.as_of, following)
+    rows = look.connection.execute(
+        query.order_by(payments.position, payments.leg).limit(LIMIT_MAX + SIDES_MAX)
+    ).all()
+    found = truncate_page(rows, LIMIT_MAX, None)
+    page = Page(lines_of(look, viewer, found.rows), look.as_of, found.next)
     return page, _processing(look, payee, commitment)
 
 
 def _processing(look: ReadSnapshot, payee: int, commitment: bytes) -> tuple[ProcessingPayment, ...]:
     payments, waits = look.tables.payments.c, look.tables.waits.c
-    same_payment = and_(waits.payer == payments.payer, waits.position == payments.position)
+    same_payment = and_(
+        waits.payer == payments.payer,
+        waits.position == payments.position,
+        waits.leg == payments.leg,
+    )
     rows = look.connection.execute(
         select(waits.asset, waits.amount_minor, waits.until_ms)
         .join_from(look.tables.payments, look.tables.waits, same_payment)
         .where(payments.request == commitment, payments.payee == payee, waits.ended.is_(None))
+        .where(waits.state.in_([int(PendingState.REVIEW), int(PendingState.QUEUED)]))
         .order_by(waits.until_ms.desc(), waits.position)
         .limit(PROCESSING_MAX)
     ).all()

@@ -11,7 +11,8 @@ from sqlalchemy import ColumnElement, Select, or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, SEIZE
 from tallystick.services.books.queries.account_history import own_entries, ranges_of
 from tallystick.services.books.queries.active_limits import asset_codes
 from tallystick.services.books.queries.filter_sql import filter_conditions, visibility_conditions
@@ -128,16 +129,25 @@ def affected_accounts(look: ReadSnapshot, after: Place) -> frozenset[bytes] | No
 
 
 def payment(look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
-    """Return the payment at a position, or the newest payment with a given (account, id).
+    """Return the first leg of a payment that the viewer may see. See `payment_legs`."""
+    return payment_legs(look, viewer, which)[0]
+
+
+def payment_legs(
+    look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]
+) -> tuple[KnownPayment, ...]:
+    """Return the visible legs of the payment at a position, or of the newest payment with a given
+    (account, id).
 
     Raises `Refused(NOT_FOUND)` if it does not exist or the viewer may not see it. Ids can be
     guessed, so a lookup by id on an account that the viewer may not read raises FOREIGN_ACCOUNT
     whether or not the id was used.
     """
-    row = look.connection.execute(_one(look, which)).first()
-    seen = () if row is None else payments_of(look, viewer, (row,))
-    if seen:
-        return seen[0]
+    rows = look.connection.execute(_one(look, which)).all()
+    if rows and not isinstance(which, Place) and rows[0].kind in (INSTRUCTION, SEIZE):
+        rows = look.connection.execute(_one(look, place_at(rows[0].position))).all()
+    if seen := payments_of(look, viewer, rows):
+        return seen
     if not isinstance(which, Place):
         require_readable_account(look, viewer, which[0])
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
@@ -146,7 +156,7 @@ def payment(look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, byte
 def _one(look: ReadSnapshot, which: Place | tuple[bytes, bytes]) -> Select[Any]:
     rows, columns = payment_range(look, (), ()).found, look.tables.payments.c
     if isinstance(which, Place):
-        return rows.where(columns.position == which.position)
+        return rows.where(columns.position == which.position).order_by(columns.leg)
     account, id_ = which
     not_its_own = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])
     return (
@@ -154,6 +164,7 @@ def _one(look: ReadSnapshot, which: Place | tuple[bytes, bytes]) -> Select[Any]:
             columns.id_end == id_end(id_),
             columns.id == id_,
             columns.payer == account_number(look, account),
+            or_(columns.kind != SEIZE, columns.asset.is_(None)),  # the id is not the holder's
         )
         .order_by(not_its_own, columns.position.desc())
         .limit(1)

@@ -230,8 +230,160 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "No action is needed. The payment will either settle, or the funds will be "
             "returned to the account.",
         ),
+        RejectReason.DECLINED: Advice(
+            "Declined",
+            "No money was moved. Contact the payer's bank before you send the payment again.",
+        ),
+        RejectReason.LIMIT_EXCEEDED: Advice(
+            "Account limit exceeded",
+            "No money was moved. Check the account's limits, or ask the bank whether it "
+            "qualifies for higher ones.",
+        ),
+        RejectReason.ENDORSEMENT_MISSING: Advice(
+            "A second person must endorse this",
+            "Prepare it again with a new id, have the second person endorse it, and submit it "
+            "once the endorsement is final.",
+        ),
+        RejectReason.ALREADY_LINKED: Advice(
+            "The account belongs to another customer",
+            "Check the account number. An account cannot be moved to a different customer.",
+        ),
+        RejectReason.TOO_MANY_ACCOUNTS: Advice(
+            "The customer has too many accounts", "Link fewer accounts to this customer."
+        ),
+        RejectReason.NO_CUSTOMER: Advice(
+            "The account is not linked to a customer",
+            "Link the account to its customer first, or restrict the account alone.",
+        ),
+        RejectReason.NO_RESTRICTION: Advice(
+            "Restriction not found",
+            "Check the reference against the restrictions in force. It may already have been "
+            "lifted.",
+        ),
+        RejectReason.TOO_MANY_RESTRICTIONS: Advice(
+            "Too many restrictions",
+            "Lift a restriction that is no longer needed before you add another.",
+        ),
+        RejectReason.NOT_A_BLOCKED_ACCOUNT: Advice(
+            "The receiving account is not a blocked account",
+            "Choose one of your bank's accounts whose debits are stopped.",
+        ),
+        RejectReason.UNDER_ORDER: Advice(
+            "The funds are subject to an order",
+            "Contact the freeze authority. Only it can lift its order.",
+        ),
+        RejectReason.AWAITING_CAPTURE: Advice(
+            "Authorized",
+            "The funds are reserved until the payment is captured, is voided or expires.",
+        ),
+        RejectReason.AWAITING_COUNTERPARTY: Advice(
+            "Waiting for the counterparty",
+            "The funds are reserved until the counterparty commits to the same terms, or the "
+            "deal is cancelled or expires.",
+        ),
+        RejectReason.VOIDED: Advice(
+            "Authorization voided",
+            "The reserved funds have been returned to the account. No action is needed.",
+        ),
+        RejectReason.AUTHORIZATION_EXPIRED: Advice(
+            "Authorization expired",
+            "Nothing was captured. If the payment is still needed, the payer must authorize it "
+            "again.",
+        ),
+        RejectReason.UNMATCHED: Advice(
+            "The counterparty did not commit in time",
+            "The reserved funds have been returned to the account. Agree on a new deadline, "
+            "then commit again.",
+        ),
+        RejectReason.NOT_PENDING: Advice(
+            "The payment is not pending",
+            "Check the payment for its final outcome, and that this account may act on it.",
+        ),
+        RejectReason.ALREADY_CAPTURED: Advice(
+            "Already captured",
+            "An authorization can be captured only once. Ask the payer for a new one if more is "
+            "due.",
+        ),
+        RejectReason.CAPTURE_TOO_LARGE: Advice(
+            "The capture exceeds the authorization",
+            "The authorization is still open. Capture at most the authorized amount, with a new "
+            "id.",
+        ),
+        RejectReason.NOT_CANCELLABLE: Advice(
+            "The payer cannot cancel an authorization",
+            "Ask the payee to void it, or wait until it expires.",
+        ),
+        RejectReason.TERMS_DIFFER: Advice(
+            "The terms do not match",
+            "No money was moved. Compare the legs and the deadline with the counterparty's, "
+            "then commit again with a new id.",
+        ),
+        RejectReason.ALREADY_COMMITTED: Advice(
+            "Already committed to this deal",
+            "The first commitment still applies. Cancel it first if the terms must change.",
+        ),
+        RejectReason.DEAL_SETTLED: Advice(
+            "The deal has already settled",
+            "Do not commit to it again. Use a new name for a different deal.",
+        ),
+        RejectReason.QUEUES_NOT_ENABLED: Advice(
+            "The network does not queue payments",
+            "No money was moved. Send the payment without queueing, with a new id.",
+        ),
+        RejectReason.REVOKED: Advice(
+            "Removed from the queue",
+            "No money was moved. If the payment is still needed, send it again with a new id.",
+        ),
+        RejectReason.NOT_FUNDED: Advice(
+            "Not funded in time",
+            "No money was moved. Add funds to the account, then send the payment again with a "
+            "new id.",
+        ),
+        RejectReason.QUEUE_FULL: Advice(
+            "The bank's queue is full",
+            "Add funds or cancel some queued payments, then send the payment again with a new id.",
+        ),
+        RejectReason.AFTER_CUSTOMER_CUTOFF: Advice(
+            "The customer cut-off has passed",
+            "Send the payment on the next business day, with a new id.",
+        ),
+        RejectReason.AFTER_INTERBANK_CUTOFF: Advice(
+            "The interbank cut-off has passed",
+            "Send the payment on the next business day, with a new id.",
+        ),
+        RejectReason.BUSINESS_DAY_CLOSED: Advice(
+            "No business day is open", "Send the payment after the next opening, with a new id."
+        ),
+        RejectReason.UNSETTLED_AT_CLOSE: Advice(
+            "Still queued at the close",
+            "No money was moved. Send the payment on the next business day, with a new id.",
+        ),
+        RejectReason.CALENDAR_CONFLICT: Advice(
+            "The change conflicts with the calendar",
+            "Prepare the change from the current calendar, then sign and submit it with a new id.",
+        ),
+        RejectReason.AWAITING_EARLIEST_TIME: Advice(
+            "Waiting for its earliest time",
+            "No action is needed. The payment can settle from that time on.",
+        ),
+        RejectReason.BEHIND_IN_QUEUE: Advice(
+            "Queued behind a more urgent payment", "Add funds, or change the order of the queue."
+        ),
+        RejectReason.NOT_A_SETTLEMENT_ACCOUNT: Advice(
+            "Only a bank's own account can schedule a payment",
+            "Send the payment without an earliest time, with a new id.",
+        ),
     }
 )
+
+
+_WAITING: Final = (
+    RejectReason.AWAITING_CAPTURE,
+    RejectReason.AWAITING_COUNTERPARTY,
+    RejectReason.AWAITING_EARLIEST_TIME,
+    RejectReason.BEHIND_IN_QUEUE,
+)
+"""The reasons for a pending payment that is waiting for neither a review nor funds."""
 
 
 def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
@@ -245,6 +397,8 @@ def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
             "This entry was written by a later release. Do not send the payment again until "
             "this service has been upgraded.",
         )
+    if reason in _WAITING:
+        return _ADVICE[reason]
     if status in {Status.QUEUED, Status.HELD}:
         waits = "funds" if status is Status.QUEUED else "review"
         return Advice(

@@ -45,7 +45,8 @@ def returned(
             payments.payee == payee,
             payments.status == int(Status.SETTLED),
         )
-    ).one_or_none()
+        .order_by(payments.leg)
+    ).first()
     if paid is None:
         raise Refused(
             RejectReason.NOT_FOUND, f"The account received no payment at ledger position {place}."

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from sqlalchemy import Select, func, or_, select
 
-from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.periods import height_at, height_in
+from tallystick.services.books.queries.reserved_funds import is_review_case
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store.case_tables import CASES
 from tallystick.services.books.visibility import ComplianceDetail, Viewer
@@ -49,8 +49,7 @@ def review_statistics(look: ReadSnapshot, viewer: Viewer, at_ms: int) -> tuple[B
         select(bank)
         .select_from(tables.waits)
         .join(tables.accounts, tables.accounts.c.number == waits.payer)
-        .join(tables.payments, tables.payments.c.position == waits.position)
-        .where(tables.payments.c.status == int(Status.HELD), waits.position <= end)
+        .where(is_review_case(look), waits.position <= end)
     )
     ended = holds.where(waits.ended.between(first_position_in(height_at(look, since_ms) + 1), end))
     began, finished = tables.blocks.alias("began"), tables.blocks.alias("finished")

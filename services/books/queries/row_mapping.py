@@ -6,16 +6,30 @@ from typing import Any, Final, TypeAlias
 
 from sqlalchemy import select
 
+from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import INTERIM, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
 from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payee_names import named
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
-from tallystick.services.books.unknown_entries import UnknownStatus, known_findings, status_of
-from tallystick.services.books.view_models import Asset, HoldOutcome, KnownPayment, Line, Party
+from tallystick.services.books.unknown_entries import (
+    UnknownStatus,
+    known_findings,
+    limit_findings,
+    status_of,
+)
+from tallystick.services.books.view_models import (
+    Asset,
+    HoldOutcome,
+    KnownPayment,
+    LegDetail,
+    Line,
+    Party,
+)
 from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, Viewer
 
 
@@ -42,6 +56,9 @@ def hold_outcomes_in(look: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, Ho
         for row in found
     }
 
+
+DETAILED: Final = (SEIZE, INSTRUCTION, REDEEM)
+"""The kinds whose lines name their kind, leg and side."""
 
 LINE_PARTIES: Final = ("account", "payer", "payee", "other")
 PAYMENT_PARTIES: Final = ("payer", "payee")
@@ -98,11 +115,15 @@ def lines_of(
                 reason=_reason(row, shown),
                 cause=row.cause,
                 id=row.id,
-                reference=names.get((people[row.payer].account, row.id)),
+                reference=_reference(names, people[row.payer], row),
                 findings=_findings(row, shown),
                 request=request_in(row),
-                refunds=refunds.get(row.position),
+                refunds=refunds.get((row.position, row.leg)),
                 waited=waited.get(row.position),
+                limit_findings=_limit_findings(row, shown),
+                detail=LegDetail(row.kind, row.leg, row.side % 2 == 0)
+                if row.kind in DETAILED
+                else None,
             )
         )
     return tuple(lines)
@@ -111,7 +132,7 @@ def lines_of(
 def payments_of(
     look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], found: ResolvedNames | None = None
 ) -> tuple[KnownPayment, ...]:
-    """Convert rows into payments, dropping duplicates and those that the viewer may not see.
+    """Convert rows into payments, one per leg, dropping duplicates and what the viewer may not see.
 
     `found` is the same as in `lines_of`.
     """
@@ -119,13 +140,13 @@ def payments_of(
     people, codes = named(look, viewer, found.people), found.codes
     names = _references(look, viewer, rows, people)
     refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
-    payments: dict[int, KnownPayment] = {}
+    payments: dict[tuple[int, int], KnownPayment] = {}
     for row in rows:
         payer, payee = people[row.payer], people.get(row.payee)
         shown = _shown(viewer, payer, payee)
         if not _is_seen(row, shown):
             continue
-        payments[row.position] = KnownPayment(
+        payments[row.position, row.leg] = KnownPayment(
             place=place_at(row.position),
             time_ms=row.time_ms,
             kind=row.kind,
@@ -137,13 +158,27 @@ def payments_of(
             reason=_reason(row, shown),
             cause=row.cause,
             id=row.id,
-            reference=names.get((payer.account, row.id)),
+            reference=_reference(names, payer, row),
             findings=_findings(row, shown),
             request=request_in(row),
-            refunds=refunds.get(row.position),
+            refunds=refunds.get((row.position, row.leg)),
             waited=waited.get(row.position),
+            limit_findings=_limit_findings(row, shown),
+            leg=row.leg,
         )
-    return tuple(payments.values())
+    return tuple(
+        each
+        for (position, leg), each in payments.items()
+        # A seizure's second row is only for a sender who may not see the first.
+        if not (each.kind == SEIZE and leg and (position, 0) in payments)
+    )
+
+
+def _reference(
+    names: Mapping[payment_references.PaymentKey, str], payer: Party, row: AnyRow
+) -> str | None:
+    """Return a row's reference. A seizure has none, because its id is not the payer's."""
+    return None if row.kind == SEIZE else names.get((payer.account, row.id))
 
 
 def _references(
@@ -184,3 +219,9 @@ def _findings(row: AnyRow, shown: frozenset[PaymentDetail]) -> tuple[Finding, ..
     if row.findings is None or PaymentDetail.FINDINGS not in shown:
         return ()
     return known_findings(row.findings)
+
+
+def _limit_findings(row: AnyRow, shown: frozenset[PaymentDetail]) -> tuple[Finding2, ...]:
+    if row.findings is None or PaymentDetail.FINDINGS not in shown:
+        return ()
+    return limit_findings(row.findings)

@@ -1,6 +1,6 @@
 """An account's turnover: the payments that settled in a period.
 
-A hold reduces the balance immediately, and a denial, cancellation or expiry restores it. `Totals`
+A reservation reduces the balance immediately, and whatever is not paid returns at its end. `Totals`
 counts both movements, because it explains the balance. Turnover counts neither, and counts a
 released payment in the period of its release.
 """
@@ -12,6 +12,7 @@ from sqlalchemy import or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.name_lookup import asset_number
+from tallystick.services.books.queries.reserved_funds import reserves
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Totals
 
@@ -42,9 +43,11 @@ def turnover(
     """Return the turnover of an account, given its totals for the same blocks."""
     waits, payments = look.tables.waits.c, look.tables.payments.c
     low, high = first_position_in(first_height), last_position_in(last_height)
-    status = select(payments.status).where(payments.position == waits.ended).scalar_subquery()
+    its_end = payments.position == waits.ended, payments.leg == waits.leg
+    settled = select(payments.amount_minor).where(*its_end, payments.status == int(Status.SETTLED))
     holds = look.connection.execute(
-        select(waits.amount_minor, waits.position, waits.ended, status).where(
+        select(waits.amount_minor, waits.position, waits.ended, settled.scalar_subquery()).where(
+            reserves(look),
             waits.payer == account,
             waits.position <= high,
             waits.asset == asset_number(look, totals.asset.code),
@@ -52,15 +55,14 @@ def turnover(
         )
     )
     received, paid, before, after = totals.in_minor, totals.out_minor, 0, 0
-    for minor, began, ended, outcome in holds:
+    for minor, began, ended, paid_minor in holds:
         if began < low:
             before += minor
         else:
             paid -= minor
         if ended is None or ended > high:
             after += minor
-        elif outcome == Status.SETTLED:
-            paid += minor
         else:
-            received -= minor
+            paid += paid_minor or 0
+            received -= minor - (paid_minor or 0)
     return Turnover(received, paid, before, after)

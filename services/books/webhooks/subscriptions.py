@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, insert, select, update
 
+from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import parse_place, place_at
@@ -300,12 +301,12 @@ def event_id(position: int, side: int) -> str:
 
 def event_from(text: str) -> tuple[int, int]:
     """Parse a webhook event id, such as `48210-17-0`, into the payment's ledger position and the
-    number of its side (0 or 1).
+    event's number at that position.
 
     Raises `Refused(BAD_REQUEST)` if the id is malformed.
     """
     place, _, side = text.rpartition("-")
-    if side not in ("0", "1") or "-" not in place:
+    if side not in map(str, range(2 * LEGS_MAX)) or "-" not in place:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `after` must be an event id, such as 48210-17-0.",

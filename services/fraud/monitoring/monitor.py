@@ -141,7 +141,7 @@ def _alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
         AlertSource.RULE,
         hit.bank,
         # The key omits the version, so rescoring under newer rules does not repeat an alert.
-        key=f"{payment.position} {rule.name}",
+        key=f"{payment.position}{f'/{payment.leg}' if payment.leg else ''} {rule.name}",
         title=rule.name,
         raised_ms=payment.time_ms,
         account=hit.customer,

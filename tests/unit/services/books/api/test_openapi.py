@@ -5,7 +5,7 @@ them.
 import re
 from typing import Any
 
-from tallystick.network.wire.transactions.codec import KIND_NAMES, KIND_OF
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES, KIND_OF
 from tallystick.server.http.openapi import openapi_document
 from tallystick.services.books.api.app import HANDLERS
 from tallystick.services.books.api.routes import ABOUT, ROUTES
@@ -50,5 +50,5 @@ def test_amounts_are_strings() -> None:
 
 def test_a_payment_has_every_kind_that_the_ledger_knows() -> None:
     kinds = DOCUMENT["components"]["schemas"]["Payment"]["properties"]["kind"]["enum"]
-    assert kinds == [*(name.lower() for name in KIND_NAMES.values()), "unknown"]
-    assert KIND_NAMES.keys() == KIND_OF.keys()
+    assert kinds == [*(name.lower() for name in ALL_KIND_NAMES.values()), "unknown"]
+    assert ALL_KIND_NAMES.keys() == KIND_OF.keys()

@@ -35,7 +35,7 @@ async def test_the_reference_lists_every_column_and_its_query_runs(
     await filled_books(database, town.town)
     page = PAGE.read_text("utf-8")
     sections = re.findall(r"^### `(v1_\w+)`\n([^#]*)", page, re.MULTILINE)
-    assert len(sections) == 5
+    assert len(sections) == 6
     for view, section in sections:
         assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == await database.read(
             columns, view

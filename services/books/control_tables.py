@@ -1,0 +1,164 @@
+"""The ledger-derived tables of pending payments, limit rows, customers and restrictions.
+
+They belong to a generation, like the rest of `tables.Tables`. Plain payments never write to them,
+so they store account ids and asset codes instead of internal numbers.
+"""
+
+from typing import NamedTuple
+
+from sqlalchemy import (
+    BigInteger,
+    Boolean,
+    Column,
+    Index,
+    Integer,
+    LargeBinary,
+    MetaData,
+    SmallInteger,
+    String,
+    Table,
+)
+
+Number = BigInteger().with_variant(Integer, "sqlite")
+"""A 64-bit integer in both databases. As a SQLite primary key it is the rowid and needs no
+index.
+"""
+
+
+class PendingTables(NamedTuple):
+    """The tables that complement `Tables.waits`."""
+
+    bodies: Table
+    """The signed bytes of each payment that was ever pending, by digest."""
+    parties: Table
+    """The accounts that may list an authorization, a deal or a queued payment, with their banks.
+
+    `state`, `request` and `ended` are as in `waits`. Review holds have no rows.
+    """
+    mismatches: Table
+    """The signed bytes of each side of a deal that was rejected because its terms differed."""
+
+
+class ControlTables(NamedTuple):
+    """The tables of protocol level 4.
+
+    Rows of `restrictions` and `limit_sets` are versions: `ended` is the position of the change that
+    replaced the row, or NULL for the current version.
+    """
+
+    customers: Table
+    """The customer pseudonym of each linked account, and the position of the link."""
+    restrictions: Table
+    """Each version of a restriction. A version without flags records that it was lifted.
+
+    `subject` is an account id, or a customer's pseudonym. `step` orders the changes of one
+    transaction. `kind` is that transaction's type, and `actor` its sender.
+    """
+    limit_sets: Table
+    """Each version of a set of limit rows. `bank` is NULL for the network's sets, and `account` is
+    NULL for a tier's.
+    """
+    bank_roles: Table
+    """Each assignment of a bank's role. `holder` is NULL if the role was vacated."""
+
+
+def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
+    """Define the tables of pending payments for a generation."""
+    bodies = Table(
+        f"bodies_{generation}",
+        metadata,
+        Column("digest", LargeBinary, primary_key=True),
+        Column("body", LargeBinary, nullable=False),
+    )
+    parties = Table(
+        f"parties_{generation}",
+        metadata,
+        Column("digest", LargeBinary, primary_key=True),
+        Column("account", LargeBinary, primary_key=True),
+        Column("bank", Number, nullable=False),
+        Column("position", Number, nullable=False),
+        Column("state", SmallInteger, nullable=False),
+        Column("request", LargeBinary),
+        Column("ended", Number),
+        sqlite_with_rowid=False,
+    )
+    columns, still = parties.c, parties.c.ended.is_(None)
+    for name, keys in (("account", [columns.account]), ("bank", [columns.bank]), ("all", [])):
+        index = f"parties_{name}_{generation}"
+        Index(index, *keys, columns.position, sqlite_where=still, postgresql_where=still)
+    mismatches = Table(
+        f"mismatches_{generation}",
+        metadata,
+        Column("deal", LargeBinary, primary_key=True),
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("body", LargeBinary, nullable=False),
+    )
+    return PendingTables(bodies, parties, mismatches)
+
+
+def control_tables(metadata: MetaData, generation: int) -> ControlTables:
+    """Define the tables of customers, restrictions, limit rows and bank roles for a generation."""
+    customers = Table(
+        f"customers_{generation}",
+        metadata,
+        Column("account", LargeBinary, primary_key=True),
+        Column("bank", Number, nullable=False),
+        Column("customer", LargeBinary, nullable=False),
+        Column("position", Number, nullable=False),
+        sqlite_with_rowid=False,
+    )
+    Index(f"customers_customer_{generation}", customers.c.bank, customers.c.customer)
+    bank_roles = Table(
+        f"bank_roles_{generation}",
+        metadata,
+        Column("bank", Number, primary_key=True, autoincrement=False),
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("role", String(64), primary_key=True),
+        Column("holder", LargeBinary),
+    )
+    versions = _restrictions(metadata, generation), _limit_sets(metadata, generation)
+    return ControlTables(customers, *versions, bank_roles)
+
+
+def _restrictions(metadata: MetaData, generation: int) -> Table:
+    table = Table(
+        f"restrictions_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("step", SmallInteger, primary_key=True, autoincrement=False),
+        Column("bank", Number, nullable=False),
+        Column("subject", LargeBinary, nullable=False),
+        Column("by_authority", Boolean, nullable=False),
+        Column("reference", LargeBinary, nullable=False),
+        Column("flags", SmallInteger, nullable=False),
+        Column("flags_before", SmallInteger, nullable=False),
+        Column("asset", String(12), nullable=False),
+        Column("amount_minor", Number, nullable=False),
+        Column("creditor", LargeBinary, nullable=False),
+        Column("kind", SmallInteger, nullable=False),
+        Column("actor", LargeBinary, nullable=False),
+        Column("ended", Number),
+    )
+    Index(f"restrictions_subject_{generation}", table.c.subject, table.c.ended)
+    Index(f"restrictions_bank_{generation}", table.c.bank, table.c.position)
+    return table
+
+
+def _limit_sets(metadata: MetaData, generation: int) -> Table:
+    table = Table(
+        f"limit_sets_{generation}",
+        metadata,
+        Column("position", Number, primary_key=True, autoincrement=False),
+        Column("step", SmallInteger, primary_key=True, autoincrement=False),
+        Column("bank", Number),
+        Column("account", LargeBinary),
+        Column("asset", String(12), nullable=False),
+        Column("tier", SmallInteger, nullable=False),
+        Column("limit_rows", LargeBinary, nullable=False),
+        Column("rows_before", LargeBinary, nullable=False),
+        Column("actor", LargeBinary, nullable=False),
+        Column("ended", Number),
+    )
+    Index(f"limit_sets_account_{generation}", table.c.account, table.c.asset)
+    Index(f"limit_sets_bank_{generation}", table.c.bank, table.c.position)
+    return table

@@ -1,0 +1,243 @@
+"""Writes limit rows, bank roles, customers and restrictions.
+
+These changes are rare, so each is applied in ledger order directly to the tables. No transaction
+announces the restriction that a screening hit creates. It is derived from the payment's findings,
+with the ledger's own functions.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import ColumnElement, Connection, insert, or_, select, update
+
+from tallystick.contracts.aml.control_state import ControlState
+from tallystick.contracts.aml.measures import MEASURES, Source, row_rule
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.contracts.aml.profile import MISSING
+from tallystick.contracts.aml.restriction_changes import (
+    after_restrict,
+    after_screening_hit,
+    after_seizure,
+    seizure_grounds,
+)
+from tallystick.contracts.aml.rule_outcome import REJECT
+from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.network.proofs.control_records import Restriction
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    ChangePolicy,
+    LinkCustomer,
+    Restrict,
+    Seize,
+    Transaction,
+)
+from tallystick.network.wire.transactions.codec import kind_of
+from tallystick.network.wire.transactions.controls import LimitRow
+from tallystick.services.books.cursor import INDEX_BITS
+from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.projection.decoded_transactions import RawFinding
+from tallystick.services.books.tables import Tables
+
+decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
+"""Decodes the columns `limit_rows` and `rows_before`."""
+NO_ROWS: Final = msgspec.msgpack.encode(())
+
+
+class ScreeningHit(NamedTuple):
+    """What a payment with a screening hit would have paid in one asset."""
+
+    kind: int
+    asset: str
+    attempt: Attempt
+    balance_minor: int
+    sources: frozenset[int]
+    """The `Source` of each limit row that rejected the payment because of the hit."""
+
+
+class ControlEvent(NamedTuple):
+    """A settled transaction that changes controls, or a rejected payment with screening hits."""
+
+    position: int
+    transaction: Transaction
+    hits: tuple[ScreeningHit, ...] = ()
+
+
+def screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
+    """Return the `Source` of each finding that blocks the payment's amount."""
+    rejecting = (f for f in findings if f.outcome == REJECT and f.observed_minor != MISSING)
+    rules = filter(None, (row_rule(each.rule) for each in rejecting))
+    return frozenset(rule.source for rule in rules if rule.measure.blocks_amount)
+
+
+def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
+    """Apply the events of one batch. Its accounts and tier changes must already be written."""
+    for at, transaction, hits in events:
+        writer = _ControlWriter(connection, tables, at, transaction.account)
+        if isinstance(transaction, ChangePolicy):
+            writer.change_policy(transaction)
+        elif isinstance(transaction, LinkCustomer):
+            writer.link(transaction)
+        elif isinstance(transaction, Restrict | Seize):
+            writer.restrict(transaction)
+        else:
+            writer.block(hits)
+
+
+class _ControlWriter:
+    """Writes the changes of the transaction that `sender` sent at position `at`."""
+
+    def __init__(self, connection: Connection, tables: Tables, at: int, sender: bytes) -> None:
+        self._connection, self._tables, self._at, self._sender = connection, tables, at, sender
+        self._controls = tables.controls
+
+    def change_policy(self, change: ChangePolicy) -> None:
+        bank = self._bank_of(self._sender) if change.for_bank else None
+        table, columns = self._controls.limit_sets, self._controls.limit_sets.c
+        for step, each in enumerate(change.limit_sets):
+            account = None if each.holder == NO_ACCOUNT else each.holder
+            same = columns.bank == bank, columns.account == account, columns.asset == each.asset
+            current = update(table).where(*same, columns.tier == each.tier, columns.ended.is_(None))
+            before = self._connection.scalar(
+                current.values(ended=self._at).returning(columns.limit_rows)
+            )
+            rows = msgspec.msgpack.encode(each.rows), before or NO_ROWS
+            row = self._at, step, bank, account, each.asset, each.tier, *rows, self._sender, None
+            insert_rows(self._connection, table, [row])
+        roles = [
+            (bank, self._at, each.role, None if each.holder == NO_ACCOUNT else each.holder)
+            for each in change.roles
+            if change.for_bank
+        ]
+        insert_rows(self._connection, self._controls.bank_roles, roles)
+
+    def link(self, link: LinkCustomer) -> None:
+        table, bank = self._controls.customers, self._bank_of(self._sender)
+        linked = select(table.c.account).where(table.c.account.in_(link.holders))
+        joining = set(link.holders).difference(self._connection.scalars(linked))
+        rows = [(account, bank, link.customer, self._at) for account in sorted(joining)]
+        insert_rows(self._connection, table, rows)
+
+    def restrict(self, change: Restrict | Seize) -> None:
+        bank, subject = self._bank_of(change.holder), bytes(change.holder)
+        if isinstance(change, Restrict) and change.whole_customer:
+            links = self._controls.customers.c
+            linked = select(links.customer).where(links.account == change.holder)
+            subject = self._connection.execute(linked).scalar_one()
+        state = self._state(bank, subject)
+        if isinstance(change, Restrict):
+            after: Restriction | None = after_restrict(state, change, self._at >> INDEX_BITS)
+        else:
+            grounds = seizure_grounds(state, change)
+            after = None if grounds is None else after_seizure(grounds, change)
+        if after is not None:
+            self._put((bank, subject), state, after, kind_of(change), 0)
+
+    def block(self, hits: Sequence[ScreeningHit]) -> None:
+        bank = self._bank_of(self._sender)
+        state = self._state(bank, self._sender)
+        is_pooled = self._is_banks_own(bank)
+        for step, hit in enumerate(hits):
+            if len(hits) > 1 and not self._is_screened(bank, hit):
+                continue
+            blocked_minor = sum(r.amount_minor for r in state.restrictions if r.asset == hit.asset)
+            free_minor, height = hit.balance_minor - blocked_minor, self._at >> INDEX_BITS
+            after = after_screening_hit(
+                state, hit.asset, hit.attempt, free_minor, height, is_pooled
+            )
+            if after is not None:
+                self._put((bank, self._sender), state, after, hit.kind, step)
+
+    def _is_screened(self, bank: int, hit: ScreeningHit) -> bool:
+        """Return whether a row for this asset caused the hit. Findings do not name their asset."""
+        accounts, tiers = self._tables.accounts.c, self._tables.tiers.c
+        number, tier = self._connection.execute(
+            select(accounts.number, accounts.tier).where(accounts.account == self._sender)
+        ).one()
+        later = select(tiers.before).where(tiers.account == number, tiers.position > self._at)
+        before = self._connection.scalar(later.order_by(tiers.position).limit(1))
+        sets = self._controls.limit_sets.c
+        of_tier = sets.account.is_(None) & (sets.tier == (tier if before is None else before))
+        owners: dict[int, ColumnElement[bool]] = {
+            Source.NETWORK: of_tier & sets.bank.is_(None),
+            Source.BANK: of_tier & (sets.bank == bank),
+            Source.ACCOUNT: sets.account == self._sender,
+        }
+        found = self._connection.scalars(
+            select(sets.limit_rows).where(
+                or_(*(owners[each] for each in sorted(hit.sources))),
+                sets.asset == hit.asset,
+                sets.ended.is_(None),
+            )
+        )
+        rows = [row for each in found for row in decode_rows(each)]
+        return any(row.action == REJECT and MEASURES[row.measure].blocks_amount for row in rows)
+
+    def _is_banks_own(self, bank: int) -> bool:
+        """Return whether the sender is its bank's root account or settlement account."""
+        accounts, roles = self._tables.accounts.c, self._controls.bank_roles.c
+        serial = select(accounts.serial).where(accounts.account == self._sender)
+        holder = select(roles.holder).where(roles.bank == bank, roles.role == SETTLEMENT_ACCOUNT)
+        newest = self._connection.scalar(holder.order_by(roles.position.desc()).limit(1))
+        return bool(self._connection.scalar(serial) == ROOT_SERIAL or newest == self._sender)
+
+    def _bank_of(self, account: bytes) -> int:
+        accounts = self._tables.accounts.c
+        named = select(accounts.participant).where(accounts.account == account)
+        return int(self._connection.execute(named).scalar_one())
+
+    def _state(self, bank: int, subject: bytes) -> ControlState:
+        """Return the restrictions in force on an account or customer, in the ledger's order."""
+        table, state = self._controls.restrictions, ControlState(None)
+        columns = table.c
+        rows = self._connection.execute(
+            select(table)
+            .where(columns.subject == subject, columns.ended.is_(None), columns.bank == bank)
+            .where(columns.flags != 0)
+            .order_by(columns.position, columns.step)
+        )
+        state.restrictions = tuple(
+            Restriction(
+                r.by_authority, r.reference, r.flags, r.asset, r.amount_minor, 0, b"", r.creditor
+            )
+            for r in rows
+        )
+        return state
+
+    def _put(
+        self,
+        owner: tuple[int, bytes],
+        state: ControlState,
+        after: Restriction,
+        kind: int,
+        step: int,
+    ) -> None:
+        """Replace the current version of a restriction with `after`."""
+        table, before = (
+            self._controls.restrictions,
+            state.restriction(after.by_authority, after.reference),
+        )
+        key = {
+            "bank": owner[0],
+            "subject": owner[1],
+            "by_authority": after.by_authority,
+            "reference": after.reference,
+        }
+        current = update(table).filter_by(**key).where(table.c.ended.is_(None))
+        self._connection.execute(current.values(ended=self._at))
+        self._connection.execute(
+            insert(table).values(
+                **key,
+                position=self._at,
+                step=step,
+                flags=after.flags,
+                flags_before=0 if before is None else before.flags,
+                asset=after.asset,
+                amount_minor=after.amount_minor,
+                creditor=after.creditor,
+                kind=kind,
+                actor=self._sender,
+            )
+        )
+        state.put_restriction(after)

@@ -1,0 +1,278 @@
+"""Builds the rows of every outcome other than a settled plain payment, one leg at a time.
+
+`postings_of` defines what an outcome does to each account. This module only divides that among the
+legs. The payer has an entry for every outcome of a leg, even one that moves nothing. The payee has
+an entry only when the leg pays.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from tallystick.contracts.aml.measures.definition import Attempt
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.postings import Posting, postings_of, was_queued
+from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Outcome, Status
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangePolicy,
+    Decide,
+    Instruction,
+    Issue,
+    LinkCustomer,
+    Payment,
+    Redeem,
+    ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
+    Transfer,
+)
+from tallystick.services.books.certified_block import Block
+from tallystick.services.books.cursor import INDEX_BITS, INDEX_MAX
+from tallystick.services.books.projection.bank_flows import QUARTER_MS, Move, NettingPass
+from tallystick.services.books.projection.controls import (
+    ControlEvent,
+    ScreeningHit,
+    screening_sources,
+)
+from tallystick.services.books.projection.decoded_transactions import (
+    ISSUE,
+    REDEEM,
+    RawOutcome,
+    RawTransfer,
+    notable_findings,
+)
+from tallystick.services.books.projection.pending import state_of
+from tallystick.services.books.projection.row_batch import RowBatch, enter
+from tallystick.services.books.projection.writer_cache import NO_ASSET, WriterCache
+from tallystick.services.books.tables import id_ends
+
+_SETTLED: Final = int(Status.SETTLED)
+
+
+class LegRow(NamedTuple):
+    """One leg that a transaction's sender pays, and what one outcome did with it."""
+
+    number: int
+    payer: bytes
+    payee: bytes | None
+    """None for a redemption."""
+    asset: str
+    amount_minor: int
+    paid_minor: int = 0
+    payer_minor: int = 0
+    """The change in the payer's available balance."""
+
+
+def legs_of(transaction: Any, status: int) -> list[LegRow]:
+    """Return the legs that get a row, without their effects.
+
+    A rejected seizure has none, because its row in the holder's history would tip off the holder.
+    """
+    sender = transaction.account
+    if isinstance(transaction, Instruction):
+        return [
+            LegRow(number, sender, leg.creditor, leg.asset, leg.amount_minor)
+            for number, leg in enumerate(transaction.legs)
+            if leg.debtor == sender
+        ]
+    if isinstance(transaction, Redeem):
+        return [LegRow(0, sender, None, transaction.asset, transaction.amount_minor)]
+    if isinstance(transaction, Seize) and status == _SETTLED:
+        sender = transaction.holder
+    elif not isinstance(transaction, RawTransfer | Transfer | Payment | Issue):
+        return []
+    return [LegRow(0, sender, transaction.creditor, transaction.asset, transaction.amount_minor)]
+
+
+def _with_effects(kind: int, legs: list[LegRow], postings: Sequence[Posting]) -> list[LegRow]:
+    """Divide an outcome's postings among its legs. A payee appears only once per asset."""
+    if not postings:
+        return legs
+    first = postings[0]
+    if kind in (ISSUE, REDEEM):
+        paid_minor = first.in_minor + first.out_minor
+        return [legs[0]._replace(paid_minor=paid_minor, payer_minor=-first.out_minor)]
+    posted: dict[tuple[bytes | None, str], Posting] = {(p.account, p.asset): p for p in postings}
+    found = []
+    for leg in legs:
+        credit, reserved = (
+            posted.get((leg.payee, leg.asset)),
+            posted[leg.payer, leg.asset].reserved_minor,
+        )
+        paid_minor = 0 if credit is None else credit.in_minor
+        reserved_minor = leg.amount_minor * ((reserved > 0) - (reserved < 0))
+        found.append(leg._replace(paid_minor=paid_minor, payer_minor=-paid_minor - reserved_minor))
+    return found
+
+
+class _Ending(NamedTuple):
+    """The final outcome of a pending payment."""
+
+    at: int
+    transaction: Any
+    ended: RawOutcome
+    legs: list[LegRow]
+    is_netted: bool
+
+
+class BlockRows:
+    """Adds the rows of one block's outcomes to a batch. Call it in ledger order."""
+
+    def __init__(self, sheet: RowBatch, carried: WriterCache, block: Block) -> None:
+        self.sheet, self.carried, self.block = sheet, carried, block
+        self._quarter = block.header.time_ms // QUARTER_MS
+        self._advance: Counter[tuple[int, int]] = Counter()
+        """The credits of the current netting pass that have no entry yet, by account and asset."""
+
+    def write(self, at: int, transaction: Any, ended: RawOutcome) -> None:
+        """Add the rows for a transaction of this block."""
+        legs = legs_of(transaction, ended.status)
+        if legs and ended.status != Status.REJECTED:
+            legs = _with_effects(ended.kind, legs, postings_of(transaction, self._outcome(at)))
+        self.sheet.moves += self._write_legs(at, transaction, ended, legs)
+        if not legs or isinstance(transaction, Seize):
+            self._write_sender(at, len(legs), transaction, ended)
+        if ended.status == _SETTLED:
+            self._note_settled(at, transaction)
+        elif ended.status in INTERIM:
+            self._begin(at, transaction, ended, legs)
+        elif ended.reason == RejectReason.TERMS_DIFFER.number:
+            self.sheet.pending.add_mismatch(at, transaction, self.block.bodies[at & INDEX_MAX])
+        elif sources := screening_sources(ended.findings):
+            self._note_hits(at, transaction, ended, legs, sources)
+
+    def write_later(self, later: Sequence[RawOutcome]) -> None:
+        """Add the rows for the pending payments that ended in this block.
+
+        A netting pass settles as one step. The balance in each of its entries therefore includes
+        all of the account's credits in the pass, and the debits up to that entry.
+        """
+        first = (self.block.header.height << INDEX_BITS) + len(self.block.bodies)
+        endings = [self._ending(at, ended) for at, ended in enumerate(later, first)]
+        accounts, existing = self.carried.accounts, self.carried.existing
+        for is_netted, group in groupby(endings, key=lambda each: each.is_netted):
+            step = list(group)
+            for leg in (leg for each in step for leg in each.legs if is_netted):
+                payee = accounts[present(leg.payee, "a queued payment has no payee")][0]
+                self._advance[payee, existing[leg.asset]] += leg.paid_minor
+            moves = [move for each in step for move in self._write_legs(*each[:4])]
+            self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
+            self.sheet.pending.ends += [(each.ended.digest, each.at) for each in step]
+            self._advance.clear()
+
+    def _outcome(self, at: int) -> Outcome:
+        return OUTCOME.decode_own(self.block.outcomes[at & INDEX_MAX])
+
+    def _ending(self, at: int, ended: RawOutcome) -> _Ending:
+        transaction, outcome = self.sheet.pending.transactions[ended.digest], self._outcome(at)
+        postings = postings_of(transaction, outcome)
+        legs = _with_effects(ended.kind, legs_of(transaction, ended.status), postings)
+        is_netted = ended.status == _SETTLED and was_queued(transaction, outcome)
+        return _Ending(at, transaction, ended, legs, is_netted)
+
+    def _write_legs(
+        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]
+    ) -> list[Move]:
+        """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
+        if not legs:
+            return []
+        sheet, carried, kind, reason = self.sheet, self.carried, ended.kind, ended.reason
+        outcome = ended.status, reason, ended.cause, ended.id, *id_ends([ended.id, ended.digest])
+        findings, named = notable_findings(ended.findings), named_by(transaction) or None
+        settled, moves = ended.status == _SETTLED, list[Move]()
+        timed = settled and isinstance(transaction, Instruction) and _is_timed(transaction)
+        for leg in legs:
+            payer, payer_bank = carried.accounts[leg.payer]
+            payee, payee_bank = (None, None) if leg.payee is None else carried.accounts[leg.payee]
+            held, minor = (
+                carried.existing.get(leg.asset, NO_ASSET),
+                leg.paid_minor or leg.amount_minor,
+            )
+            if not (settled and kind == ISSUE):
+                self._enter((payer, held, at, 2 * leg.number), payee, leg.payer_minor)
+            if payee is not None and leg.paid_minor:
+                other = None if kind == ISSUE else payer
+                self._enter((payee, held, at, 2 * leg.number + 1), other, leg.paid_minor)
+            if settled and kind in (ISSUE, REDEEM):
+                bank = payee_bank if kind == ISSUE else payer_bank
+                key = self._quarter, present(bank, "money moved in an account without a bank"), held
+                sheet.issued[key] = sheet.issued.get(key, 0) + (minor if kind == ISSUE else -minor)
+            elif ended.status not in INTERIM:
+                moves.append((self._quarter, payer_bank, payee_bank, held, minor, reason, timed))
+            paid = payer, payee, carried.codes[leg.asset], minor
+            sheet.payments.append((at, leg.number, kind, *paid, *outcome, findings, named, leg.payer_minor))  # fmt: skip
+            findings = None
+        return moves
+
+    def _enter(self, place: tuple[int, int, int, int], other: int | None, minor: int) -> None:
+        advance_minor = self._advance.get(place[:2], 0)
+        if advance_minor and minor > 0:
+            advance_minor = self._advance[place[:2]] = advance_minor - minor
+        enter(self.sheet, self.carried, place, other, minor, advance_minor)
+
+    def _write_sender(self, at: int, leg: int, transaction: Any, ended: RawOutcome) -> None:
+        """Add the row of a transaction that moves none of its sender's money."""
+        accounts = self.carried.accounts
+        sender, bank = accounts[ended.account]
+        named = transaction.holder if isinstance(transaction, ReplaceKeys) else ended.opened
+        subject = accounts[named][0] if named else None
+        if ended.reason:
+            self.sheet.moves.append((self._quarter, bank, None, NO_ASSET, 0, ended.reason, False))
+        outcome = (
+            ended.status,
+            ended.reason,
+            ended.cause,
+            ended.id,
+            *id_ends([ended.id, ended.digest]),
+        )
+        self.sheet.payments.append((at, leg, ended.kind, sender, subject, None, None, *outcome, None, None, None))  # fmt: skip
+
+    def _note_settled(self, at: int, transaction: Any) -> None:
+        """Record what a settled transaction changes apart from balances."""
+        if isinstance(transaction, Decide | Resolve):
+            self.sheet.pending.decisions.append((transaction.payment, at))
+        if isinstance(transaction, Change | ChangePolicy):
+            for founded in transaction.assets:
+                self.carried.existing[founded.code] = self.carried.codes[founded.code]
+        if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize):
+            self.sheet.controls.append(ControlEvent(at, transaction))
+
+    def _begin(self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]) -> None:
+        """Add the rows for a payment that becomes pending."""
+        accounts, pending = self.carried.accounts, self.sheet.pending
+        state, named = state_of(ended.status, ended.reason), named_by(transaction) or None
+        is_instruction = isinstance(transaction, Instruction)
+        until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
+        pending.begin(at, ended.digest, state, transaction, self.block.bodies[at & INDEX_MAX])
+        for leg in legs:
+            payee = accounts[present(leg.payee, "a pending payment has no payee")][0]
+            paid = accounts[leg.payer][0], payee, self.carried.existing[leg.asset], leg.amount_minor
+            pending.waits.append((ended.digest, leg.number, int(state), at, *paid, until_ms, None, named, None, None))  # fmt: skip
+
+    def _note_hits(
+        self,
+        at: int,
+        transaction: Any,
+        ended: RawOutcome,
+        legs: Sequence[LegRow],
+        sources: frozenset[int],
+    ) -> None:
+        """Record a screening hit, which blocks the payment's amount in each screened asset."""
+        payer, hits = self.carried.accounts[ended.account][0], []
+        for asset in sorted({leg.asset for leg in legs}):
+            own = [leg for leg in legs if leg.asset == asset]
+            total_minor = sum(leg.amount_minor for leg in own)
+            attempt = Attempt(total_minor, len(own), own[0].payee or b"", ended.digest)
+            _, balance_minor, _ = self.carried.last[payer, self.carried.existing[asset]]
+            hits.append(ScreeningHit(ended.kind, asset, attempt, balance_minor, sources))
+        self.sheet.controls.append(ControlEvent(at, transaction, tuple(hits)))
+
+
+def _is_timed(instruction: Instruction) -> bool:
+    """Return whether the payer set a settlement deadline. An authorization's is only its expiry."""
+    return instruction.settle_by_ms != 0 and not instruction.is_authorization

@@ -1,0 +1,107 @@
+"""Writes the rows of pending payments: review holds, authorizations, deals and queued payments.
+
+The signed bytes are stored, because the block in which a payment ends contains only its outcome.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+from sqlalchemy import Connection, bindparam, select, update
+
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.pending_records import PendingState, deal_key
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
+from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
+from tallystick.services.books.tables import Number, Tables
+
+T = TypeVar("T")
+
+_STATES: Final = {
+    RejectReason.AWAITING_CAPTURE.number: PendingState.CAPTURE,
+    RejectReason.AWAITING_COUNTERPARTY.number: PendingState.COUNTERPARTY,
+}
+
+
+def state_of(status: int, reason: int) -> PendingState:
+    """Return what a payment with this interim outcome is waiting for."""
+    if status == Status.QUEUED:
+        return PendingState.QUEUED
+    return _STATES.get(reason, PendingState.REVIEW)
+
+
+@dataclass(slots=True)
+class PendingRows:
+    """The changes to pending payments in one batch of blocks."""
+
+    transactions: dict[bytes, Transaction] = field(default_factory=dict)
+    """The payments that begin or end in the batch, by digest."""
+    waits: list[tuple[Any, ...]] = field(default_factory=list)
+    bodies: list[tuple[bytes, bytes]] = field(default_factory=list)
+    parties: list[tuple[bytes, bytes, int, int, bytes | None]] = field(default_factory=list)
+    """(digest, account, position, state, request) of each party that may list a payment."""
+    mismatches: list[tuple[bytes, int, bytes]] = field(default_factory=list)
+    decisions: list[tuple[bytes, int]] = field(default_factory=list)
+    """(payment digest, position) of each settled `Decide` or `Resolve`."""
+    ends: list[tuple[bytes, int]] = field(default_factory=list)
+    """(digest, position of the final outcome) of each payment that ended."""
+
+    def begin(
+        self, at: int, digest: bytes, state: PendingState, transaction: Transaction, body: bytes
+    ) -> None:
+        """Record that a payment became pending. Only the payer's side may know of a queued one."""
+        self.transactions[digest] = transaction
+        self.bodies.append((digest, body))
+        if state is not PendingState.REVIEW:
+            named = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
+            request = named_by(transaction) or None
+            self.parties += [(digest, account, at, int(state), request) for account in named]
+
+    def add_mismatch(self, at: int, side: Instruction, body: bytes) -> None:
+        """Record a side of a deal that was rejected because its terms differed."""
+        self.mismatches.append((deal_key(side), at, body))
+
+
+def load_pending(
+    connection: Connection, tables: Tables, digests: Sequence[bytes]
+) -> dict[bytes, Transaction]:
+    """Return the stored pending payments with these digests. Unknown digests are omitted."""
+    bodies = tables.pending.bodies
+    return {
+        digest: decode_canonical(body)
+        for some in _batches(digests)
+        for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(some)))
+    }
+
+
+def write_pending(connection: Connection, tables: Tables, rows: PendingRows) -> None:
+    """Write one batch. A payment may begin, be decided and end in the same batch."""
+    accounts, banks = tables.accounts.c, dict[bytes, int]()
+    for some in _batches(sorted({row[1] for row in rows.parties})):
+        named = select(accounts.account, accounts.participant).where(accounts.account.in_(some))
+        banks.update(connection.execute(named).all())
+    parties = [(digest, name, banks[name], *rest, None) for digest, name, *rest in rows.parties]
+    insert_rows(connection, tables.waits, rows.waits)
+    insert_rows(connection, tables.pending.bodies, rows.bodies)
+    insert_rows(connection, tables.pending.parties, parties)
+    insert_rows(connection, tables.pending.mismatches, rows.mismatches)
+    waits, at = tables.waits, bindparam("its_place", type_=Number)
+    for table, changes, values in (
+        (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": at}),
+        (waits, rows.ends, {"ended": at}),
+        (tables.pending.parties, rows.ends, {"ended": at}),
+    ):
+        if changes:
+            statement = (
+                update(table).where(table.c.digest == bindparam("its_digest")).values(values)
+            )
+            connection.execute(statement, [{"its_digest": d, "its_place": p} for d, p in changes])
+
+
+def _batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    for begin in range(0, len(values), LOOKUP_BATCH):
+        yield values[begin : begin + LOOKUP_BATCH]

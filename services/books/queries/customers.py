@@ -1,0 +1,48 @@
+"""Queries for customers: the groups of accounts that a bank has linked on the ledger.
+
+Only the customer's bank and the supervisor may see a link.
+"""
+
+from dataclasses import dataclass
+
+from sqlalchemy import select
+
+from tallystick.services.books.queries.active_limits import last_position
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.visibility import ControlDetail, Viewer
+
+
+@dataclass(frozen=True, slots=True)
+class Customer:
+    """A bank's customer."""
+
+    bank: int
+    pseudonym: bytes
+    accounts: tuple[bytes, ...]
+    """In the order in which they were linked."""
+
+
+def customer_of(look: ReadSnapshot, viewer: Viewer, account: bytes) -> Customer | None:
+    """Return an account's customer, or None if it has none or the viewer may not know."""
+    links = look.tables.controls.customers.c
+    found = look.connection.execute(
+        select(links.bank, links.customer).where(
+            links.account == account, links.position <= last_position(look)
+        )
+    ).one_or_none()
+    if found is None:
+        return None
+    accounts = accounts_of(look, viewer, found.bank, found.customer)
+    return Customer(found.bank, found.customer, accounts) if accounts else None
+
+
+def accounts_of(
+    look: ReadSnapshot, viewer: Viewer, bank: int, pseudonym: bytes
+) -> tuple[bytes, ...]:
+    """Return a customer's accounts in the order of linking, or none if the viewer may not know."""
+    if not viewer.may_see_controls(ControlDetail.CUSTOMERS, bank):
+        return ()
+    links = look.tables.controls.customers.c
+    own = links.bank == bank, links.customer == pseudonym, links.position <= last_position(look)
+    ordered = select(links.account).where(*own).order_by(links.position, links.account)
+    return tuple(look.connection.scalars(ordered))

@@ -1,0 +1,71 @@
+"""Paging and visibility for the tables whose rows are versions: restrictions and limit sets."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.queries.active_limits import last_position
+from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.visibility import ControlDetail, Viewer
+
+
+@dataclass(frozen=True, slots=True)
+class ControlQuery:
+    """Filters and paging for restrictions and limit sets, newest first. None matches everything."""
+
+    account: bytes | None = None
+    """Match what applies to this account, including through its customer, tier or bank."""
+    bank: int | None = None
+    asset: str | None = None
+    """Match only the limit sets for this asset. Restrictions ignore it."""
+    before: Place | None = None
+    limit: int = 50
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.limit <= LIMIT_MAX:
+            raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+
+
+def in_force(look: ReadSnapshot, table: Table) -> ColumnElement[bool]:
+    """Return a SQL condition for the versions that are current at the snapshot's height."""
+    end = last_position(look)
+    return and_(table.c.position <= end, or_(table.c.ended.is_(None), table.c.ended > end))
+
+
+def of_visible_banks(viewer: Viewer, detail: ControlDetail, table: Table) -> ColumnElement[bool]:
+    """Return a SQL condition for the rows of the banks whose `detail` the viewer may see."""
+    if not viewer.may_see_controls(detail, viewer.bank):
+        return false()
+    return true() if viewer.everything else table.c.bank == viewer.bank
+
+
+def versions_page(
+    look: ReadSnapshot,
+    table: Table,
+    conditions: Sequence[ColumnElement[bool]],
+    wanted: ControlQuery,
+) -> tuple[Sequence[Any], Place | None]:
+    """Return one page of rows with their `time_ms`, and the cursor of the next page.
+
+    A page never ends between the rows of one transaction.
+    """
+    blocks, position, end = look.tables.blocks, table.c.position, last_position(look)
+    end = end if wanted.before is None else min(end, wanted.before.position - 1)
+    matching = *conditions, position <= end
+    newest = select(position).where(*matching).order_by(position.desc())
+    last = look.connection.scalar(newest.offset(wanted.limit - 1).limit(1)) or 0
+    rows = look.connection.execute(
+        select(table, blocks.c.time_ms)
+        .join_from(table, blocks, blocks.c.height == height_in(position))
+        .where(*matching, position >= last)
+        .order_by(position.desc(), table.c.step)
+    ).all()
+    has_more = last and look.connection.scalar(newest.where(position < last).limit(1))
+    return rows, place_at(last) if has_more else None
