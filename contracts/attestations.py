@@ -10,7 +10,7 @@ attestations are deleted by `tallystick.contracts.holds.expire_entries`.
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.reviewers import may_decide
+from tallystick.contracts.reviewers import is_same_customer, may_decide
 from tallystick.contracts.roles import bank_holder_of, holder_of
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import ATTESTER, LIMIT_AUTHOR, SERVICES
@@ -84,9 +84,13 @@ def assessment_of(working: WorkingSet, bank: int, digest: bytes, for_network: bo
 
 
 def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool:
-    """Return whether `endorser` has endorsed the transaction and shares no key with its signers."""
+    """Return whether `endorser` has endorsed the transaction and is a second person: an account of
+    another customer that shares no key with the transaction's signers.
+    """
     record = _current(working, endorser, working.taken[wish.account + wish.id])
-    if record is None or record.subject != Subject.ENDORSEMENT or endorser == wish.account:
+    if record is None or record.subject != Subject.ENDORSEMENT:
+        return False
+    if is_same_customer(working, endorser, wish.account):
         return False
     account = present(working.accounts[endorser], "the sender of an attestation does not exist")
     return all(witness.key not in account.keys for witness in wish.witnesses)

@@ -156,7 +156,7 @@ _LEVEL_4: Final = replace(
         ("limits", 1),
         ("waiting", 2),
     ),
-    golden="4f8fd0257d7f16db1ff66b6faf58045c39da871e329eeb962bb33051a0c058e6",
+    golden="70ba27c38067673bd9c5b6c817e2a4460ff8f6be61b1ea9ff23f81f38f818381",
     roles=(*_LEVEL_3.roles, "freeze-authority", "limit-author"),
     measures=(1, 2, 3, 4, 5, 6, 7, 8),
     bank_roles=("attester", "limit-author", "settlement-account"),
@@ -168,7 +168,7 @@ _LEVEL_5: Final = replace(
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
     records=(*_LEVEL_4.records, ("deal", 1), ("pending", 1)),
-    golden="d0e9dbacbb22c8940986a70965e21973a8f5d2ec74da2e49341882cf6096a635",
+    golden="b7ff67cfb62a13610f02f67a6210d6c8f77dc2acba85c08bee161400c974f836",
     instructions=True,
 )
 

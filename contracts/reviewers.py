@@ -50,11 +50,14 @@ def may_manage(working: WorkingSet, name: bytes, account: Account, holder: bytes
 
 
 def is_same_customer(working: WorkingSet, first: bytes, second: bytes) -> bool:
-    """Return whether two accounts of one bank are the same, or are linked to the same customer."""
+    """Return whether two accounts are the same, or are linked to one customer of one bank."""
     if first == second or not working.level.controls:
         return first == second
     customer = working.controls.of_account(first).customer
-    return bool(customer) and customer == working.controls.of_account(second).customer
+    if not customer:
+        return False
+    bank = present(working.accounts[first], "a customer's account does not exist").participant
+    return second in working.controls.of_customer(bank, customer).members
 
 
 def approve_release(

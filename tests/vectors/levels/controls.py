@@ -58,6 +58,9 @@ def policy_changes(play: Play) -> None:
         s.endorse(s.carol, by_network),
         by_network,
         s.transfer(s.alice, s.bob, 101),
+        s.link(s.alder, 9, s.reviewer, s.deputy),
+        s.endorse(s.deputy, alone := s.limits(s.reviewer, for_bank=True)),
+        (alone, "ENDORSEMENT_MISSING"),
         s.assign_in_bank(s.alder, "limit-author", NO_ACCOUNT),
         s.assign(s.governor, "limit-author", NO_ACCOUNT),
     )
