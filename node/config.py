@@ -172,8 +172,8 @@ class NodeConfig:
     means that each counts locally.
     """
     score_service: str = ""
-    """`http://HOST:PORT` of the bank's fraud service, which scores holdable payments before they
-    are ordered. Empty disables scoring.
+    """`http://HOST:PORT` of the bank's fraud service, which scores, screens and monitors
+    payments before they are ordered, if a rule or limit row needs that. Empty disables it.
     """
     metrics_open_on_loopback: bool = False
     """If True, /metrics needs no token on loopback, for a scraper on the same machine."""

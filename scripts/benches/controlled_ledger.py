@@ -25,7 +25,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.ids import Epoch, NodeId, View
+from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode
 from tallystick.network.wire.transactions.controls import LimitRow, Period
@@ -60,10 +60,9 @@ def body_of(
     kind: type[Transaction], payer: bytes, id_: bytes, now_ms: int, **own: Any
 ) -> CheckedBody:
     """Return a transaction as admission would pass it to the ledger."""
-    transaction = kind(
-        chain=NETWORK.chain, lane=0, account=payer, id=id_, valid_until_ms=now_ms + 30_000,
-        payload_root=bytes(32), witnesses=(_WITNESS,), **own,
-    )  # type: ignore[arg-type, call-arg]  # the fields depend on the kind  # fmt: skip
+    own |= {"chain": NETWORK.chain, "lane": 0, "account": payer, "id": id_}
+    own |= {"valid_until_ms": now_ms + 30_000, "payload_root": bytes(32), "witnesses": (_WITNESS,)}
+    transaction = kind(**own)
     raw = encode(transaction)
     return CheckedBody(
         raw, transaction, body_id(raw), NETWORK.digester.digest(transaction), payer + id_
@@ -100,7 +99,7 @@ class BenchLedger:
             **records_of(LEVELS[level], MEMBERSHIP.decode(members))
         }
         if rows:
-            stored = StoredLimitSet(rows, 0, CREATED_MS, b"", b"")  # type: ignore[arg-type]  # height 0
+            stored = StoredLimitSet(rows, 0, CREATED_MS, b"", b"")
             records[policy_key(None, "USD")] = POLICY_RECORD.encode(PolicyRecord(1, (stored,) * 4))
         funds, keys = (("USD", 10**9),), (_WITNESS.key,)
         opened = {
@@ -118,7 +117,7 @@ class BenchLedger:
         if (fault := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
             raise SystemExit(f"the benchmark built an invalid block: {fault.code}")
         layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
-        place = Epoch(0), View(0), layer.header.height, layer.link, ledger.link
+        place = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
         ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, ()))
         self.store.write([ledger.rows.drain()])
         return time.thread_time() - began_s, layer.changes
