@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from tallystick.wallet.blocking import BlockingWallet
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core import outcomes
+    from tallystick.wallet.core.authorization import Authorization
     from tallystick.wallet.core.control_builder import customer_pseudonym
+    from tallystick.wallet.core.deal import Deal
+    from tallystick.wallet.core.deal_status import DealState, DealStatus, PendingDeal
     from tallystick.wallet.core.outcomes import (
         Accepted,
         Expired,
@@ -69,6 +72,9 @@ _HOMES = {
     "tallystick.wallet.client": ("Wallet",),
     "tallystick.network.wire.transactions.controls": ("RestrictionFlag",),
     "tallystick.wallet.core.control_builder": ("customer_pseudonym",),
+    "tallystick.wallet.core.authorization": ("Authorization",),
+    "tallystick.wallet.core.deal": ("Deal",),
+    "tallystick.wallet.core.deal_status": ("DealState", "DealStatus", "PendingDeal"),
     "tallystick.wallet.core.payee_credential": ("Badge",),
     "tallystick.wallet.core.payment_request": ("PaymentRequest", "RequestVerdict"),
     "tallystick.wallet.core.outcomes": (
@@ -115,9 +121,13 @@ __all__ = [
     "Absence",
     "Accepted",
     "AppToken",
+    "Authorization",
     "Badge",
     "Balance",
     "BlockingWallet",
+    "Deal",
+    "DealState",
+    "DealStatus",
     "Entry",
     "Expired",
     "Genesis",
@@ -130,6 +140,7 @@ __all__ = [
     "OutcomeUnknown",
     "PaymentRequest",
     "Pending",
+    "PendingDeal",
     "Receipt",
     "Received",
     "Rejected",

@@ -7,17 +7,20 @@ import asyncio
 import weakref
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from decimal import Decimal
 from functools import wraps
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar
 
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
 from tallystick.wallet._api.payment_requests import Until
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.instruction_builder import Split
 from tallystick.wallet.core.outcomes import FinalOutcome
 from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
@@ -142,6 +145,7 @@ class BlockingWallet:
     # Transactions
     pay = _blocking(Wallet.pay)
     issue = _blocking(Wallet.issue)
+    redeem = _blocking(Wallet.redeem)
     open_account = _blocking(Wallet.open_account)
     replace_keys = _blocking(Wallet.replace_keys)
     sign = _delegated(Wallet.sign)
@@ -166,6 +170,17 @@ class BlockingWallet:
     refund = _blocking(Wallet.refund)
     request_status = _blocking(Wallet.request_status)
     sign_badge = _delegated(Wallet.sign_badge)
+
+    # Splits, authorizations and deals
+    pay_split = _blocking(Wallet.pay_split)
+    authorize = _blocking(Wallet.authorize)
+    capture = _blocking(Wallet.capture)
+    void = _blocking(Wallet.void)
+    authorizations = _blocking(Wallet.authorizations)
+    commit = _blocking(Wallet.commit)
+    cancel_deal = _blocking(Wallet.cancel_deal)
+    deal_status = _blocking(Wallet.deal_status)
+    pending_deals = _blocking(Wallet.pending_deals)
 
     # Held payments
     wait_for_outcome = _blocking(Wallet.wait_for_outcome)
@@ -283,11 +298,22 @@ class BlockingWallet:
         until: Until = None,
         several: bool = False,
         badge: Badge | str | None = None,
+        capture: Literal["automatic", "manual"] = "automatic",
+        capture_within: timedelta = AUTHORIZATION_LIFETIME,
+        split: Split | None = None,
     ) -> PaymentRequest:
         if asset not in self.wallet.terms.exponents:
             self._run(self.wallet._know(asset))
         return self.wallet.request(
-            amount, asset, reference, until=until, several=several, badge=badge
+            amount,
+            asset,
+            reference,
+            until=until,
+            several=several,
+            badge=badge,
+            capture=capture,
+            capture_within=capture_within,
+            split=split,
         )
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ Further methods come from the mixins in `wallet._api`. Retries and bulk submissi
 
 import secrets
 from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from types import TracebackType
@@ -24,6 +25,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.controls import ControlsMixin
+from tallystick.wallet._api.deals import DealsMixin
 from tallystick.wallet._api.holds import HoldsMixin
 from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet.argument_checks import (
@@ -67,7 +69,7 @@ from tallystick.wallet.verification.response_checks import Checker
 T = TypeVar("T")
 
 
-class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
+class Wallet(PaymentRequestsMixin, DealsMixin, ControlsMixin, HoldsMixin):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
@@ -177,6 +179,7 @@ class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
         may_wait: bool = False,
+        review_until: datetime | timedelta | None = None,
     ) -> Outcome:
         """Send a payment and wait for its verified outcome.
 
@@ -209,7 +212,7 @@ class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
                 been included in a block. The default validity is 600 seconds, or the network's
                 maximum validity if that is lower.
             settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
-                none. Ignored with `may_wait`.
+                none. Ignored with `may_wait` or `review_until`.
             payload_root: A 32-byte hash that links the transaction to off-ledger data, such as an
                 ISO 20022 message.
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
@@ -222,6 +225,9 @@ class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
                 by the payer's bank instead, with its funds reserved. The hold expires after
                 `valid_for_s` seconds. With `may_wait`, `valid_for_s` defaults to the network's
                 maximum validity (normally one day). Requires protocol level 3.
+            review_until: Like `may_wait`, but the hold can last until this time or for this long,
+                up to 30 days. Use it if a review may have to wait over a weekend. Requires protocol
+                level 5.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final". If
@@ -238,6 +244,19 @@ class Wallet(PaymentRequestsMixin, ControlsMixin, HoldsMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._know(asset)
+        if review_until is not None:
+            await self._require_instructions("A hold with `review_until`")
+            return await self._pay_shares(
+                {account_from(creditor): amount},
+                asset,
+                id,
+                review_until,
+                timeout_s=timeout_s,
+                valid_for_s=valid_for_s,
+                payload_root=payload_root,
+                wait=wait,
+                keep=keep,
+            )
         if may_wait:
             named = creditor, amount, asset, id, valid_for_s, payload_root
             return await self._pay_or_wait(*named, wait=wait, timeout_s=timeout_s, keep=keep)

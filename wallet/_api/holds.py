@@ -19,12 +19,14 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Payment, Ruling, Subject
+from tallystick.network.wire.transactions import Instruction, Payment, Ruling, Subject
 from tallystick.network.wire.transactions.codec import decode, later_kind
-from tallystick.wallet._api.governance import GovernanceMixin
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.core import hold_builder as waiting
 from tallystick.wallet.core.account_limits import Limits, limits_of, with_rules
+from tallystick.wallet.core.instruction_builder import pending_key_of
 from tallystick.wallet.core.outcomes import (
     Accepted,
     FinalOutcome,
@@ -36,7 +38,7 @@ from tallystick.wallet.core.outcomes import (
     is_final,
 )
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.history.held_payments import CaseAnswer, Usual, WaitingPayment, activity_of
 from tallystick.wallet.reads.controls import read_usage
 from tallystick.wallet.submission.retry import Wait
@@ -51,16 +53,24 @@ AT_ONCE: Final = 16
 ASKED_EVERY_S: Final = 2.0
 """Seconds between polls for the outcome of a held payment."""
 
+_ACTIONS: Final = {
+    Ruling.LET_GO: ResolveAction.RELEASE,
+    Ruling.DENY: ResolveAction.DENY,
+    Ruling.CANCEL: ResolveAction.CANCEL,
+}
+"""The action with which each decision is applied to a held instruction."""
+
 log = logging.getLogger("tallystick.wallet")
 
 
-class HoldsMixin(GovernanceMixin):
+class HoldsMixin(InstructionsMixin):
     """The `Wallet` methods for held payments, reviewers, attestations and AML limits."""
 
     async def wait_for_outcome(
         self, payment: Interim | Reference, *, timeout_s: float | None = None
     ) -> FinalOutcome:
-        """Wait until a held payment is final and return its verified outcome.
+        """Wait until a held payment, an authorization or a side of a deal is final, and return its
+        verified outcome.
 
         A hold expires at the payment's deadline if no decision is made before then. This call
         changes nothing on the ledger, so you can repeat it at any time and from any process.
@@ -83,9 +93,7 @@ class HoldsMixin(GovernanceMixin):
         why = "the payment is still held"
         while True:
             try:
-                found = await self.reader.resolve(
-                    reference.account, reference.id, reference.digest or None
-                )
+                found = await self._current(reference)
             except WalletError as error:
                 why = error.message
                 if isinstance(error, NotFound) and await self._used_again(reference):
@@ -108,6 +116,19 @@ class HoldsMixin(GovernanceMixin):
             if left_s <= 0:
                 raise OutcomeUnknown(f"The final outcome is unknown: {why}", reference)
             await asyncio.sleep(min(ASKED_EVERY_S, left_s))
+
+    async def _current(self, reference: Reference) -> Outcome:
+        """Return a payment's current state, from the books service if the nodes have pruned its
+        block.
+        """
+        try:
+            found = await self.reader.resolve(
+                reference.account, reference.id, reference.digest or None
+            )
+        except Archived:
+            return await self._latest(reference)
+        is_pruned = isinstance(found, Pending) and found.state == "waiting"
+        return await self._latest(reference) if is_pruned else found
 
     async def _used_again(self, reference: Reference) -> bool:
         """Return whether a node proves that the payer has since reused this payment's id for a
@@ -151,8 +172,9 @@ class HoldsMixin(GovernanceMixin):
         transaction type.
         """
         payer, id_ = bytes.fromhex(case.payment.payer.account), bytes.fromhex(case.payment.id)
-        found = await self.reader.resolve(
-            AccountId(payer), PaymentId(id_), bytes.fromhex(case.digest)
+        digest = TxDigest(bytes.fromhex(case.digest))
+        found = await self._current(
+            Reference(AccountId(payer), PaymentId(id_), digest, BodyId(b""))
         )
         if not isinstance(found, Interim):
             return None
@@ -160,12 +182,16 @@ class HoldsMixin(GovernanceMixin):
             log.warning("skipped held transaction %s: upgrade tallystick to read it", case.digest)
             return None
         signed = decode(found.receipt.transaction)
-        usual, asset = case.usual, getattr(signed, "asset", "")
+        if found.reason in (RejectReason.AWAITING_CAPTURE, RejectReason.AWAITING_COUNTERPARTY):
+            return None
+        usual, asset = case.usual, found.legs[0].asset if found.legs else ""
         activity = case.since_held
         return WaitingPayment(
             outcome=found,
             since_ms=found.receipt.block.header.time_ms,
-            until_ms=signed.valid_until_ms,
+            until_ms=signed.settle_by_ms
+            if isinstance(signed, Instruction)
+            else signed.valid_until_ms,
             reference=case.payment.reference or "",
             let_go_by=tuple(bytes.fromhex(each.officer.account) for each in case.decisions),
             usual=None
@@ -201,7 +227,8 @@ class HoldsMixin(GovernanceMixin):
             outcome of the held payment. `Settled` means that the decision was recorded;
             `wait_for_outcome` returns the payment's outcome. `Rejected` with the reason NOT_WAITING
             means that the payment is no longer held. The reasons NOT_PERMITTED, OWN_PAYMENT and
-            SECOND_PERSON mean that a different reviewer must make the decision.
+            SECOND_PERSON mean that a different reviewer must make the decision. For a split or a
+            payment with `review_until`, NOT_PENDING replaces NOT_WAITING and NOT_PERMITTED.
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
@@ -425,6 +452,9 @@ class HoldsMixin(GovernanceMixin):
     ) -> Outcome:
         self._check_open()
         digest, signed = await self._signed_payment(payment)
+        if isinstance(signed, Instruction):
+            pending = pending_key_of(signed, digest)
+            return await self._resolve_pending(pending, _ACTIONS[ruling], id_from(id_), timeout_s)
         with refusing():
             draft = waiting.decide(
                 self.terms,
@@ -439,7 +469,7 @@ class HoldsMixin(GovernanceMixin):
             )
         return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
 
-    async def _signed_payment(self, payment: Waiting) -> tuple[TxDigest, Payment]:
+    async def _signed_payment(self, payment: Waiting) -> tuple[TxDigest, Payment | Instruction]:
         """Return a payment's digest and signed transaction, read from a verified receipt.
 
         A decision therefore names the true payee and amount even if the books service reports false
@@ -456,10 +486,10 @@ class HoldsMixin(GovernanceMixin):
                 case = (await self.books.case(digest)).payment
                 account, id_ = bytes.fromhex(case.payer.account), bytes.fromhex(case.id)
                 payment = Reference(AccountId(account), PaymentId(id_), digest, BodyId(b""))
-            found = await self.reader.resolve(payment.account, payment.id, payment.digest or None)
+            found = await self._current(payment)
         receipt = None if isinstance(found, Received | Accepted | Pending) else found.receipt
         signed = None if receipt is None else decode(receipt.transaction)
-        if receipt is None or not isinstance(signed, Payment):
+        if receipt is None or not isinstance(signed, Payment | Instruction):
             raise NotSent(RejectReason.NOT_WAITING)
         return TxDigest(receipt.outcome.digest), signed
 

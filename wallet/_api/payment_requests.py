@@ -11,7 +11,7 @@ This module validates arguments and requests. `core.payment_request` defines the
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from secrets import token_bytes
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from msgspec import structs
 
@@ -19,11 +19,14 @@ from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import ParticipantEntry
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.keys import low_s
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.governance import GovernanceMixin
+from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
 from tallystick.wallet.argument_checks import account_from, refusing
 from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.instruction_builder import Split, shares_of
 from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
     Badge,
@@ -33,13 +36,21 @@ from tallystick.wallet.core.payee_credential import (
     check_signed,
     joined,
 )
-from tallystick.wallet.core.payment_request import PaymentRequest, check_reference, check_request
+from tallystick.wallet.core.payment_request import (
+    CAPTURE_S_MAX,
+    PaymentRequest,
+    PaymentRequest2,
+    check_reference,
+    check_request,
+    terms_fault,
+)
 from tallystick.wallet.errors import BadFile, NotSent, OutcomeUnknown
 from tallystick.wallet.verification.payee_credentials import Badges
+from tallystick.wallet.verification.split_signers import check_split_signer
 
 if TYPE_CHECKING:
     from tallystick.network.wire.transactions import Transaction
-    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.outcomes import Outcome, Settled
     from tallystick.wallet.history.entries import Entry
     from tallystick.wallet.payment_requests.request_payer import PayingWallet
     from tallystick.wallet.payment_requests.status import RequestStatus
@@ -51,7 +62,7 @@ REQUEST_LIFETIME: Final = timedelta(days=30)
 BADGE_LIFETIME: Final = timedelta(days=365)
 
 
-class PaymentRequestsMixin(GovernanceMixin):
+class PaymentRequestsMixin(AuthorizationsMixin):
     """The `Wallet` methods for payment requests, refunds and payee credentials."""
 
     signer: Signer | None
@@ -73,6 +84,9 @@ class PaymentRequestsMixin(GovernanceMixin):
         until: Until = None,
         several: bool = False,
         badge: Badge | str | None = None,
+        capture: Literal["automatic", "manual"] = "automatic",
+        capture_within: timedelta = AUTHORIZATION_LIFETIME,
+        split: Split | None = None,
     ) -> PaymentRequest:
         """Create a payment request, which asks a customer to pay this wallet's account.
 
@@ -94,6 +108,13 @@ class PaymentRequestsMixin(GovernanceMixin):
             badge: The payee credential: your bank's signed statement that you own this account (see
                 `sign_badge`). A bank that requests payment to its own root account can omit
                 `badge`, provided that the account requires only one signature.
+            capture: With "manual", paying the request only reserves the amount. You then call
+                `capture` or `void`. Paying it requires protocol level 5.
+            capture_within: With manual capture, how long the funds stay reserved. The default is 7
+                days and the maximum is 30 days.
+            split: The amount for each of up to 16 accounts, including your own. The amounts must
+                add up to `amount`, and settle together. The wallet's key signs the split. It cannot
+                be combined with manual capture, and paying it requires protocol level 5.
 
         Returns:
             The payment request.
@@ -101,7 +122,8 @@ class PaymentRequestsMixin(GovernanceMixin):
         Raises:
             NotSent: An argument is invalid, or `badge` belongs to another account or expires before
                 `until`.
-            BadFile: The account requires a payee credential and none was given.
+            BadFile: The account requires a payee credential and none was given, or a split
+                requires a signer.
         """
         now_ms = self.now_ms()
         with refusing():
@@ -138,7 +160,34 @@ class PaymentRequestsMixin(GovernanceMixin):
                 token_bytes(16),
                 reference,
             )
+            if capture != "automatic" or split is not None:
+                made = self._with_terms(made, _capture_s(capture, capture_within), split)
             return self.expect(made)
+
+    def _with_terms(
+        self, plain: PaymentRequest, capture_s: int, split: Split | None
+    ) -> PaymentRequest2:
+        """Turn a plain request into one for an authorization, or for a signed split."""
+        fields = structs.asdict(plain) | {"form": 2, "capture_s": capture_s}
+        made = PaymentRequest2(**fields, shares=(), key=b"", signature=b"")
+        if split is None:
+            return made
+        shares = shares_of(self.terms, split, plain.asset)
+        total_minor, detail = sum(each.amount_minor for each in shares), ""
+        if capture_s:
+            detail = "an authorization has one payee; capture it, then call `pay_split`"
+        elif len(shares) < 2 or plain.payee not in {each.account for each in shares}:
+            detail = "a split must include your own account and at least one other"
+        elif total_minor != plain.amount_minor:
+            total = self.terms.text(total_minor, plain.asset)
+            detail = f"the shares add up to {total} {plain.asset}; request exactly that amount"
+        if detail:
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        if self.signer is None:
+            raise BadFile("a split must be signed by the payee", hint="Provide the account's key.")
+        made = structs.replace(made, shares=shares, key=self.signer.key)
+        signature = self.signer.sign(TxDigest(made.split_digest), cast("Transaction", made))
+        return structs.replace(made, signature=low_s(signature))
 
     def expect(self, request: PaymentRequest | str) -> PaymentRequest:
         """Tell the wallet about a payment request that you created earlier, for example before a
@@ -175,10 +224,14 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The request is malformed or belongs to another network, or the genesis keys did
-                not sign its payee credential.
+                not sign its payee credential. A split can be verified offline only if the payee is
+                a bank.
         """
         found, bank = self._request_and_bank(request)
         check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "genesis")
+        if isinstance(found, PaymentRequest2) and found.split and found.key not in bank.keys:
+            detail = "the payee's signature on this split cannot be verified offline"
+            raise NotSent(RejectReason.BAD_SIGNATURE, detail, hint="Use `verify_request`.")
         return found
 
     async def verify_request(
@@ -187,7 +240,9 @@ class PaymentRequestsMixin(GovernanceMixin):
         """Parse a payment request and verify its payee credential against the bank's current keys.
 
         The wallet accepts the bank's keys only if f+1 validators report them, where f is the number
-        of faulty validators that the network tolerates. This method does not pay the request.
+        of faulty validators that the network tolerates. They must also confirm that a current key
+        of the payee signed the request's `split`, if it has one. This method does not pay the
+        request. Show the payer its `capture` and `split` along with the payee's name.
 
         Args:
             request: The payment request, or its text.
@@ -206,6 +261,9 @@ class PaymentRequestsMixin(GovernanceMixin):
         self._check_open()
         found, _ = self._request_and_bank(request)
         await self.badges.check(found.badge, timeout_s)
+        if isinstance(found, PaymentRequest2) and found.split:
+            await self._require_instructions("A split payment")
+            await check_split_signer(self.endpoints, self.checker, found, timeout_s)
         return found
 
     confirm_request = verify_request  # The earlier name, kept for compatibility.
@@ -215,6 +273,8 @@ class PaymentRequestsMixin(GovernanceMixin):
     ) -> tuple[PaymentRequest, ParticipantEntry]:
         with refusing():
             found = PaymentRequest.read(request) if isinstance(request, str) else request
+            if isinstance(found, PaymentRequest2) and (fault := terms_fault(found)):
+                raise Refused(RejectReason.BAD_FIELD, fault)
             genesis = self.network.genesis
             return found, check_request(found, genesis, self.terms.chain, self.now_ms())
 
@@ -226,11 +286,13 @@ class PaymentRequestsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
         may_wait: bool = False,
+        review_until: datetime | timedelta | None = None,
     ) -> "Outcome":
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
 
-        If the payment is rejected, calling this method again makes a new attempt.
+        If the payment is rejected, calling this method again makes a new attempt. The same applies
+        after an authorization was voided or has expired.
 
         Args:
             request: The payment request, or its text.
@@ -242,10 +304,12 @@ class PaymentRequestsMixin(GovernanceMixin):
                 transaction is final or has provably expired.
             may_wait: Allow a hold for manual review, as in `pay`. A hold for manual review never
                 lasts beyond the payment request's expiry.
+            review_until: Allow a hold for manual review until this time, as in `pay`.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
-            request.
+            request. For a request with manual capture, success is an `Interim` outcome with
+            `is_authorized` set.
 
         Raises:
             NotSent: The request is invalid or has expired, or an argument is invalid. Nothing was
@@ -258,24 +322,29 @@ class PaymentRequestsMixin(GovernanceMixin):
         """
         from tallystick.wallet.payment_requests.request_payer import pay_request
 
+        asked = PaymentRequest.read(request) if isinstance(request, str) else request
+        may_wait = may_wait or review_until is not None or asked.capture == "manual"
         try:
             return await pay_request(
-                cast("PayingWallet", self), request, amount, id, timeout_s, may_wait
+                cast("PayingWallet", self), asked, amount, id, timeout_s, may_wait, review_until
             )
         except OutcomeUnknown as unknown:
             if not may_wait:
                 raise
+            if isinstance(unknown, Held) and unknown.outcome.is_authorized:
+                return unknown.outcome
             return await self._waiting_instead(unknown, None)
 
     async def refund(
         self,
-        payment: "Entry | str",
+        payment: "Entry | Settled | str",
         amount: str | Decimal | None = None,
         *,
         name: str = "",
         request: PaymentRequest | str | None = None,
         timeout_s: float | None = None,
         may_wait: bool = False,
+        leg: int | None = None,
     ) -> "Outcome":
         """Refund a received payment in full or in part.
 
@@ -284,8 +353,12 @@ class PaymentRequestsMixin(GovernanceMixin):
         receipts, which can happen at protocol level 1, the wallet takes the payer and amount from
         the books service without proof.
 
+        After a partial capture, at most the captured amount can be refunded. Each payee of a split
+        refunds its own leg, up to that leg's amount.
+
         Args:
-            payment: The received payment's history entry, or its ledger position (`Entry.place`).
+            payment: The received payment's history entry, its ledger position (`Entry.place`), or
+                the outcome that `capture` returned.
             amount: The amount to refund. Defaults to the amount that has not been refunded yet. If
                 the payment is already fully refunded, the call returns the last refund with
                 `settled_before` set.
@@ -302,6 +375,8 @@ class PaymentRequestsMixin(GovernanceMixin):
                 transaction is final or has provably expired.
             may_wait: If True, a refund that an AML rule would reject can be held for manual review
                 instead. A held refund counts against the refundable amount.
+            leg: The leg to return, as an index into the payment's `legs`. It is required only if
+                this account received several legs and `payment` is not a history entry.
 
         Returns:
             The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
@@ -323,7 +398,7 @@ class PaymentRequestsMixin(GovernanceMixin):
 
         known = self.expect(request) if request is not None else None
         return await refund(
-            cast("PayingWallet", self), payment, amount, name, known, timeout_s, may_wait
+            cast("PayingWallet", self), payment, amount, name, known, timeout_s, may_wait, leg
         )
 
     async def request_status(
@@ -333,15 +408,16 @@ class PaymentRequestsMixin(GovernanceMixin):
         receipts: bool = True,
         timeout_s: float | None = None,
     ) -> "RequestStatus":
-        """Return the state of a payment request: open, processing, paid, refunding, refunded or
-        expired.
+        """Return the state of a payment request: open, authorized, processing, paid, refunding,
+        refunded or expired.
 
         The state is derived from the ledger alone. Every process of your application therefore sees
         the same state, even after its database is restored from a backup.
 
         Args:
             request: A request of this wallet's account, or its text.
-            receipts: Whether to verify each payment against its receipt.
+            receipts: Whether to verify each payment against its receipt. The payments of a split
+                and of manual capture are always verified.
             timeout_s: How long to retry each lookup of a refund.
 
         Returns:
@@ -353,7 +429,7 @@ class PaymentRequestsMixin(GovernanceMixin):
             Unreachable: The books service or too many nodes do not respond.
             Untrusted: The books service listed a payment that its receipt does not prove.
         """
-        from tallystick.wallet.payment_requests.status import request_status
+        from tallystick.wallet.payment_requests.status import Authorizations, request_status
 
         self._check_open()
         found = PaymentRequest.read(request) if isinstance(request, str) else request
@@ -364,9 +440,13 @@ class PaymentRequestsMixin(GovernanceMixin):
                 f"the request belongs to account {found.payee.hex()}; use a wallet of that account"
             )
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        return await request_status(
-            cast("PayingWallet", self), self.expect(found), receipts, timeout_s
-        )
+        wallet, receipts = cast("PayingWallet", self), receipts or found.form > 1
+        if found.capture != "manual":
+            return await request_status(wallet, self.expect(found), receipts, timeout_s)
+        # Authorizations come first, so that one which is captured meanwhile shows as a payment.
+        pending = await self._pending_instructions(found.commitment)
+        authorized = Authorizations(tuple(self._authorizations_in(pending, found)), pending.time_ms)
+        return await request_status(wallet, self.expect(found), receipts, timeout_s, authorized)
 
     def sign_badge(
         self,
@@ -448,6 +528,16 @@ class PaymentRequestsMixin(GovernanceMixin):
             if self.own_account == self.terms.root_account(each.id):
                 return each
         return next((each for each in participants if self.signer.key in each.keys), None)
+
+
+def _capture_s(capture: str, within: timedelta) -> int:
+    """Return how long an authorization lasts, in seconds, or 0 if capture is automatic."""
+    if capture not in ("automatic", "manual"):
+        detail = f'capture must be "automatic" or "manual", not {capture!r}'
+        raise NotSent(RejectReason.BAD_FIELD, detail)
+    if not (isinstance(within, timedelta) and 1 <= within.total_seconds() <= CAPTURE_S_MAX):
+        raise NotSent(RejectReason.BAD_FIELD, "capture_within must be a timedelta of up to 30 days")
+    return int(within.total_seconds()) if capture == "manual" else 0
 
 
 def _seconds(until: Until, lasts: timedelta, now_ms: int) -> int:

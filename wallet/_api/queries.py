@@ -23,6 +23,7 @@ from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.reads.node_reader import Balance, NodeStatus, Reader
 from tallystick.wallet.reads.protocol_level import NetworkLevel, ask_ready, network_level
+from tallystick.wallet.reads.reserved_funds import with_reserved
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -84,7 +85,7 @@ class QueriesMixin:
                 quorum.
 
         Returns:
-            The balances, with the account's keys and tier.
+            The available balances and the reserved funds, with the account's keys and tier.
 
         Raises:
             NotSent: `account` is malformed.
@@ -97,7 +98,8 @@ class QueriesMixin:
         """
         self._check_open()
         wanted = self.account if account is None else account_from(account)
-        return await self.reader.balance(wanted, confirmed, self.terms)
+        found = await self.reader.balance(wanted, confirmed, self.terms)
+        return await with_reserved(self.reader, self.terms, found)
 
     async def record(self, name: str) -> ProvenRecord:
         """Return one record of the certified state, with its verified proof.
@@ -145,7 +147,8 @@ class QueriesMixin:
 
         Args:
             account: The account to query. Defaults to the wallet's account.
-            limit: The maximum number of entries.
+            limit: The maximum number of entries. The result can exceed it to complete the legs of
+                its last payment.
             newest_first: Whether to sort from newest to oldest.
             before: A paging cursor: return only entries before this `Entry.place`.
             after: A paging cursor: return only entries after this `Entry.place`.
@@ -316,6 +319,10 @@ class QueriesMixin:
         ledger. When a hold on one of the account's own payments ends and the reserved funds return,
         the stream does not report those funds as an incoming payment. The stream logs a warning
         for each entry that this SDK release cannot verify, and continues.
+
+        Your leg of a split or deal, and a capture, arrive as ordinary payments. An authorization is
+        not reported until it is captured. If one deal pays you several assets, their entries share
+        a `place` and differ in `leg`; the stream's own `place` advances only after the last.
 
         Args:
             account: The account to query. Defaults to the wallet's account.

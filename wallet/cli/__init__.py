@@ -27,10 +27,12 @@ from tallystick.wallet.cli import (
     approvals,
     checkpoints,
     controls,
+    deals,
     evidence,
     governance,
     history,
     holds,
+    instructions,
     iso,
     keys,
     membership,
@@ -58,7 +60,14 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(controls.app, name="controls")
     app.add_typer(iso.app, name="iso")
     app.add_typer(payees.app, name="payees")
+    app.add_typer(deals.app, name="deal")
     app.command("pay")(pay.pay)
+    app.command("split")(instructions.split)
+    app.command("authorize")(instructions.authorize)
+    app.command("capture")(instructions.capture)
+    app.command("void")(instructions.void)
+    app.command("authorizations")(instructions.authorizations)
+    app.command("redeem")(instructions.redeem)
     app.command("request")(payment_requests.request)
     app.command("request-status")(request_status.request_status)
     app.command("refund")(payment_requests.refund)

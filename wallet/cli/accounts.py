@@ -160,8 +160,8 @@ def balance(
         found, terms = _read(who, confirmed)
         document = _document(found, terms)
         if json:
-            wanted = ("account", "height", "time_ms", "balances")
-            show_json({field: document[field] for field in wanted})
+            wanted = ("account", "height", "time_ms", "balances", "reserved")
+            show_json({field: document[field] for field in wanted if field in document})
         else:
             _show_balances(document)
 
@@ -199,6 +199,7 @@ def _key(text: str) -> bytes:
 
 
 def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:
+    reserved = {code: str(amount) for code, amount in sorted(balance.reserved.items())}
     return {
         "account": balance.account.hex(),
         "participant": balance.participant,
@@ -211,6 +212,7 @@ def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:
         "balances": {
             code: terms.text(minor, code) for code, minor in sorted(balance.minor.items())
         },
+        **({"reserved": reserved} if reserved else {}),
         "headroom": {
             code: terms.text(minor, code) for code, minor in sorted(balance.headroom_minor.items())
         },
@@ -218,6 +220,20 @@ def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:
 
 
 def _show_balances(document: dict[str, Any]) -> None:
+    if reserved := document.get("reserved"):
+        columns = (document["balances"], reserved, document["headroom"])
+        table = [
+            (
+                code,
+                *(
+                    each.get(code, none)
+                    for each, none in zip(columns, ("0", "0", "no limit"), strict=True)
+                ),
+            )
+            for code in sorted({*document["balances"], *reserved})
+        ]
+        show_table(("asset", "available", "reserved", "next payment up to"), table)
+        return
     rows = [
         (code, amount, document["headroom"].get(code, "no limit"))
         for code, amount in document["balances"].items()

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.cli.change_replay import DAYS, Days, replay_document, replay_lines
 from tallystick.wallet.cli.governance import describe_transaction_change
+from tallystick.wallet.cli.instruction_output import leg_text
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import (
     HERE,
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.approvals import Approval
     from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.submission.retry import Wait
 
 app = typer.Typer(
     no_args_is_help=True, help="Collect several signatures for one transaction in a file."
@@ -100,7 +103,9 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
 
         signed = approvals.finished(_read(file, wallet))
         await wallet.check_endorsement(signed)
-        return await wallet.send(signed, timeout_s=timeout)
+        # An authorization or the first side of a deal can stay pending for days.
+        wait: Wait = "ordered" if isinstance(signed, Instruction) else "final"
+        return await wallet.send(signed, wait=wait, timeout_s=timeout)
 
     send(reader, call, json, key=False)
 
@@ -177,7 +182,8 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
             fields.pop(listed, None)
         typer.echo("\n".join(map(escape_controls, words)) + "\n")
     if "decides" in fields:
-        del fields["verdict"]  # the numeric form of "decides"
+        fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number
+    fields |= {f"leg {index}": leg_text(leg) for index, leg in enumerate(fields.pop("legs", ()))}
     for repeated in ("payer", "payee"):  # duplicates of "account" and "creditor"
         fields.pop(repeated, None)
     if settle_by_ms := fields.pop("settle_by_ms", 0):

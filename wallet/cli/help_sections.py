@@ -9,8 +9,11 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Payers and apps": (
         "pay", "request", "request-status", "refund", "watch", "account", "payees", "keys", "approval",
     ),
+    "Reserved and multi-leg payments": (
+        "authorize", "capture", "void", "authorizations", "split", "deal",
+    ),
     "Compliance": ("waiting", "controls", "rules", "fraud", "cases", "people"),
-    "Governance": ("change", "issue", "members"),
+    "Governance": ("change", "issue", "redeem", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),
     "Auditors": ("receipt", "record", "checkpoint", "evidence", "audit"),

@@ -259,7 +259,8 @@ def _show(entries: "Sequence[Entry]") -> None:
 def _whom(entry: "Entry") -> str:
     """Return the counterparty's bank and abbreviated account id. --json shows the full id."""
     if entry.counterparty is None:
-        return "" if entry.status == "unknown" else "issued"
+        alone = "redeemed" if entry.kind == "redeem" else "issued"
+        return "" if entry.status == "unknown" else alone
     return f"{entry.bank[:12]} {entry.counterparty.hex()[:6]}…"
 
 
@@ -272,6 +273,10 @@ def _note(entry: "Entry") -> str:
         if entry.status in ("rejected", "expired") and entry.moved > 0:
             why += ", reserved funds returned"
         return f"{why}: {entry.reference}" if entry.reference else why
+    if entry.kind == "seize":
+        return "seized"
+    if entry.side == "payer" and entry.moved > 0:
+        return f"{entry.amount} captured, the rest returned"
     if entry.refunds:
         return f"refund of {entry.refunds}"
     return entry.reference or entry.order or f"id {entry.id.hex()[:8]}…"
@@ -342,4 +347,5 @@ def document_of(entry: "Entry") -> dict[str, Any]:
         "reference": entry.reference,
         "request": entry.request.hex() or None,
         "refunds": entry.refunds or None,
+        **({"kind": entry.kind, "leg": entry.leg, "side": entry.side} if entry.kind else {}),
     }

@@ -13,6 +13,7 @@ import typer
 
 from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.cli.control_output import FIRST_CONTROL_RULE, control_findings, control_line
+from tallystick.wallet.cli.instruction_output import leg_document
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Holder, Json
 from tallystick.wallet.cli.outcome_output import (
@@ -240,11 +241,12 @@ def _amounts(given: list[str]) -> Mapping[str, str]:
 
 def _document(case: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
     payment, usual = case.payment, case.usual
-    asset = "" if payment is None else payment.asset
+    asset = next((leg.asset for leg in case.outcome.legs), "")
     return {
         "digest": case.digest.hex(),
-        "payer": None if payment is None else payment.payer.hex(),
+        "payer": case.outcome.reference.account.hex(),
         "payee": None if payment is None else payment.payee.hex(),
+        **({} if payment else {"legs": [leg_document(each) for each in case.outcome.legs]}),
         "amount": None if payment is None else str(payment.amount),
         "asset": None if payment is None else payment.asset,
         "id": case.outcome.reference.id.hex(),
@@ -296,10 +298,13 @@ def _show(case: "WaitingPayment", terms: "Terms") -> None:
     payment, usual = case.payment, case.usual
     if payment is not None:
         typer.secho(f"{payment.amount} {payment.asset}", bold=True)
+    else:
+        for leg in case.outcome.legs:
+            typer.secho(f"{leg.amount} {leg.asset} to {leg.payee.hex()}", bold=True)
     show_pairs(
         {
             "digest": case.digest.hex(),
-            "payer": None if payment is None else payment.payer.hex(),
+            "payer": case.outcome.reference.account.hex(),
             "payee": None if payment is None else payment.payee.hex(),
             "reference": case.reference or None,
             "since": moment(case.since_ms),

@@ -7,14 +7,17 @@ import typer
 
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.governance_records import SCORE_MAX
+from tallystick.network.proofs.outcome_checks import moved_in
 from tallystick.network.proofs.receipts import Receipt, Receipt2
-from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.network.wire.transactions import (
     Change,
     ChangePolicy,
     Decide,
+    Instruction,
     LinkCustomer,
     MovesMoney,
+    Redeem,
+    Resolve,
     Restrict,
     Ruling,
     Seize,
@@ -26,6 +29,7 @@ from tallystick.wallet.cli.control_output import (
     control_line,
     describe_control,
 )
+from tallystick.wallet.cli.instruction_output import instruction_fields, instruction_lines
 from tallystick.wallet.cli.output import (
     DONE,
     NO,
@@ -50,6 +54,7 @@ from tallystick.wallet.core.outcomes import (
     Interim,
     Outcome,
     Pending,
+    Proven,
     ReceiptOutcome,
     Received,
     Rejected,
@@ -57,12 +62,13 @@ from tallystick.wallet.core.outcomes import (
     Settled,
 )
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
-from tallystick.wallet.errors import HINTS
 
 EARLIER_ATTEMPT_HINT: Final = (
     "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
     "once. Fix the cause, then run the command with a new --id or without one."
 )
+_DERIVED_IDS: Final = ("capture", "void")
+"""The actions whose rejections a new id does not change."""
 
 
 def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
@@ -80,9 +86,12 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     match outcome:
         case Settled() | Rejected() | Expired() | Interim():
             if outcome.receipt is not None:
-                document |= payment_document(outcome.receipt.transaction, terms)
+                document |= payment_document(
+                    outcome.receipt.transaction, terms, moved_in(outcome.receipt.outcome)
+                )
             document |= _place(outcome)
-            asset = document.get("asset", "")
+            own = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
+            asset = document.get("asset") or next(own, "")
             match outcome:
                 case Settled():
                     document["settled_before"] = outcome.settled_before
@@ -108,7 +117,7 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     return document
 
 
-def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
+def payment_document(raw: bytes, terms: Terms, moved_minor: int | None = None) -> dict[str, Any]:
     """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
 
     These are always shown, because a valid proof may concern a different payment than the user
@@ -134,6 +143,8 @@ def payment_document(raw: bytes, terms: Terms) -> dict[str, Any]:
             "changes": said,
             "signed_by": [each.key.hex() for each in signed.witnesses],
         }
+    if isinstance(signed, Instruction | Resolve | Redeem):
+        return document | instruction_fields(signed, terms, moved_minor)
     if isinstance(signed, Decide):
         return document | {
             "decides": Ruling(signed.verdict).name.lower().replace("_", "-"),
@@ -207,12 +218,12 @@ def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
     if json:
         show_json(document)
     else:
-        _say(document)
+        _say(document, outcome.advice if isinstance(outcome, Proven) else "")
     if exit_of(outcome) != DONE:
         raise typer.Exit(exit_of(outcome))
 
 
-def _say(document: dict[str, Any]) -> None:
+def _say(document: dict[str, Any], advice: str) -> None:
     colour = {"settled": "green", "rejected": "red", "expired": "red"}.get(
         document["outcome"], "yellow"
     )
@@ -226,11 +237,14 @@ def _say(document: dict[str, Any]) -> None:
         said = f"already {said}, in block {document['height']}"
     typer.secho(f"{said}{reason}", fg=colour, bold=True)
     show_details(document)
-    if old:
+    if old and document.get("type") == "deal" and document["outcome"] == "rejected":
+        typer.echo("hint:  Nothing was sent now. To commit again, pass --again.", err=True)
+        return
+    if old and document.get("type") != "deal" and document.get("decides") not in _DERIVED_IDS:
         typer.echo(f"hint:  {EARLIER_ATTEMPT_HINT}", err=True)
         return
-    if "reason" in document and (hint := HINTS.get(BY_CODE[document["reason"]])):
-        typer.echo(f"hint:  {hint}", err=True)
+    if advice:
+        typer.echo(f"hint:  {advice}", err=True)
 
 
 def show_details(document: dict[str, Any]) -> None:
@@ -252,8 +266,10 @@ def show_details(document: dict[str, Any]) -> None:
             "signed by": ", ".join(document.get("signed_by", ())) or None,
         }
     )
-    for sentence in document.get("changes", ()):
+    for sentence in (*document.get("changes", ()), *instruction_lines(document)):
         typer.echo(escape_controls(sentence))
+    own = (leg["asset"] for leg in document.get("legs", ()) if leg["payer"] == document["account"])
+    asset = asset or next(own, "")
     for finding in document.get("findings", ()):
         if int(finding["rule"][1:]) < FIRST_CONTROL_RULE:
             typer.echo(finding_line(finding, asset))

@@ -4,6 +4,7 @@ payment file.
 
 import os
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -15,7 +16,7 @@ from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Json, Payer, Timeout
 from tallystick.wallet.cli.output import USAGE, is_interactive
 from tallystick.wallet.cli.payment_file.options import FileJob, FileOptions
-from tallystick.wallet.cli.payment_requests import text_of
+from tallystick.wallet.cli.payment_requests import ReviewDays, text_of
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.cli.submission import Sender, id_or_random, rerun_hint, send
 from tallystick.wallet.cli.wallet_factory import WalletOptions
@@ -68,6 +69,7 @@ def pay(
             "with its funds reserved.",
         ),
     ] = False,
+    review_days: ReviewDays = None,
     wait: Annotated[
         Literal["received", "accepted", "final"], typer.Option(help="Stage to wait for.")
     ] = "final",
@@ -96,10 +98,12 @@ def pay(
       6 a node returned an invalid proof
       130 interrupted before anything was sent
     """
+    review = None if review_days is None else timedelta(days=review_days)
     if job is not None:
-        if creditor or amount or asset or id_ or who.approvals:
+        if creditor or amount or asset or id_ or who.approvals or review:
             raise typer.BadParameter(
-                "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id or --approvals"
+                "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id, --approvals or "
+                "--review-days"
             )
         if keep or wait != "final":
             raise typer.BadParameter(
@@ -115,7 +119,7 @@ def pay(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
                 "--approvals"
             )
-        _pay_request(who, creditor, amount, id_, timeout, json, ask=not yes, may_wait=may_wait)
+        _pay_request(who, creditor, amount, id_, timeout, json, not yes, may_wait, review)
         return
     if not (creditor and amount and asset):
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
@@ -138,6 +142,7 @@ def pay(
             timeout_s=sender.timeout_s,
             keep=None if journal is None else lambda signed: journal.note([signed]),
             may_wait=may_wait,
+            review_until=review,
         )
         its = outcome.reference
         await note_references(wallet, [(its.account, its.id, id_)] if id_ else [])
@@ -160,9 +165,9 @@ def _pay_request(
     id_: str,
     timeout: float | None,
     json: bool,
-    *,
     ask: bool,
     may_wait: bool,
+    review: timedelta | None,
 ) -> None:
     """Pay a payment request.
 
@@ -185,6 +190,8 @@ def _pay_request(
         SENT_RECORD.again = rerun_hint(chosen if asked.several else "")
         if not json:
             payee = f"to {asked.name} ({_bank_of(asked, wallet)}), for {asked.reference}"
+            for line in _conditions(asked, wallet):
+                typer.echo(line, err=True)
             if ask and is_interactive():
                 minor = amount_to_pay(asked, amount or None, wallet.terms.exponents)
                 _ask(f"Pay {wallet.terms.text(minor, asked.asset)} {asked.asset} {payee}?")
@@ -192,7 +199,12 @@ def _pay_request(
                 typer.echo(payee, err=True)
         try:
             return await wallet.pay_request(
-                asked, amount or None, id=chosen or None, timeout_s=timeout_s, may_wait=may_wait
+                asked,
+                amount or None,
+                id=chosen or None,
+                timeout_s=timeout_s,
+                may_wait=may_wait,
+                review_until=review,
             )
         except WalletError as error:
             if error.reference is not None:  # the attempt's id cannot be passed as --id
@@ -200,6 +212,18 @@ def _pay_request(
             raise
 
     send(who, call, json)
+
+
+def _conditions(asked: "PaymentRequest", wallet: "Wallet") -> list[str]:
+    """Describe what a request for an authorization or a split means for the payer."""
+    if asked.capture == "manual":
+        days = f"{asked.capture_within_s / 86_400:.3g}"
+        return [f"This reserves the amount for up to {days} days, and you cannot take it back."]
+    return [
+        f"share: {wallet.terms.text(each.amount_minor, asked.asset)} {asked.asset} to "
+        f"{asked.name if each.account == asked.payee else each.account.hex()}"
+        for each in asked.split
+    ]
 
 
 def _bank_of(asked: "PaymentRequest", wallet: "Wallet") -> str:

@@ -5,16 +5,17 @@ payments and sign payee credentials.
 import os
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Force, Holder, Json, Payer, Timeout
 from tallystick.wallet.cli.output import reporting_errors, show_json
 from tallystick.wallet.cli.submission import send
-from tallystick.wallet.errors import BadFile
+from tallystick.wallet.errors import BadFile, NotSent
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -25,6 +26,15 @@ if TYPE_CHECKING:
 OPEN = "any"
 """The AMOUNT argument that lets the payer choose the amount."""
 TEXT_FILE_BYTES_MAX = 16_384
+
+ReviewDays = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=30,
+        help="If an AML rule objects, hold the payment for manual review for up to this many days.",
+    ),
+]
 
 
 @grouped
@@ -66,6 +76,20 @@ def request(
     ] = None,
     force: Force = False,
     *,
+    capture: Annotated[
+        Literal["automatic", "manual"],
+        typer.Option(help="With manual, paying only reserves the amount until you run `capture`."),
+    ] = "automatic",
+    capture_days: Annotated[
+        int, typer.Option(min=1, max=30, help="Days for which manual capture reserves the amount.")
+    ] = 7,
+    split: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ACCOUNT=AMOUNT",
+            help="One share of a split. Repeat for each payee, including your own account.",
+        ),
+    ] = None,
     holder: Holder,
     json: Json = False,
 ) -> None:
@@ -75,6 +99,7 @@ def request(
 
     \b
       tallystick request 12.50 USD --for order-1001 --as bank-b
+      tallystick request 120.00 USD --for order-1002 --capture manual --as bank-b
       tallystick request any USD --for donation --several --out sticker.svg --as bank-b
     """
 
@@ -87,12 +112,15 @@ def request(
             until=timedelta(days=days),
             several=several,
             badge=None if badge is None else text_of(badge),
+            capture=capture,
+            capture_within=timedelta(days=capture_days),
+            split=parse_split(split) if split else None,
         )
 
     with reporting_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        made = holder.run(call, key=badge is None or not holder.account)
+        made = holder.run(call, key=badge is None or not holder.account or bool(split))
         text = made.link(books) if books else str(made)
         _keep(text, out, force)
         if json:
@@ -136,6 +164,10 @@ def refund(
         bool,
         typer.Option("--may-wait", help="If a rule objects, hold the refund for manual review."),
     ] = False,
+    leg: Annotated[
+        int | None,
+        typer.Option(min=0, help="Leg to refund (`leg` in `account history --json`), if several."),
+    ] = None,
     who: Payer,
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
@@ -157,7 +189,13 @@ def refund(
     async def call(wallet: "Wallet") -> "Outcome":
         text = None if paid is None else text_of(paid)
         return await wallet.refund(
-            place, amount or None, name=part, request=text, timeout_s=timeout, may_wait=may_wait
+            place,
+            amount or None,
+            name=part,
+            request=text,
+            timeout_s=timeout,
+            may_wait=may_wait,
+            leg=leg,
         )
 
     send(who, call, json)
@@ -207,6 +245,20 @@ def badge(
             show_json({"badge": text})
         else:
             typer.echo(text)
+
+
+def parse_split(given: list[str]) -> dict[str, str]:
+    """Parse shares written as ACCOUNT=AMOUNT. Raises `NotSent` for any other form."""
+    split: dict[str, str] = {}
+    for text in given:
+        account, _, amount = (part.strip() for part in text.partition("="))
+        if not (account and amount):
+            detail = f"a share must be ACCOUNT=AMOUNT, without spaces, not {text!r}"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        if account in split:
+            raise NotSent(RejectReason.BAD_FIELD, f"the split lists {account} twice; combine them")
+        split[account] = amount
+    return split
 
 
 def text_of(given: str) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.wallet.cli.history import document_of
+from tallystick.wallet.cli.instructions import authorization_document
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import TIMEOUT_S, Holder, Json, Timeout
 from tallystick.wallet.cli.output import (
@@ -49,7 +50,7 @@ def request_status(
     Exit codes:
       0 paid
       1 refunded or expired
-      3 open, processing or refunding
+      3 open, authorized, processing or refunding
     """
     from tallystick.wallet.core.payment_request import PaymentRequest
 
@@ -62,9 +63,17 @@ def request_status(
         status = replace(holder, account=holder.account or asked.payee.hex()).run(call, key=False)
         summary = {"order": asked.reference, "state": status.state.value, "asset": status.asset}
         summary |= {name: str(getattr(status, name)) for name in AMOUNTS}
+        if asked.capture == "manual":
+            summary["authorized"] = str(status.authorized)
         payments = _payment_documents(status)
         if json:
-            details = {"paid_by": status.paid_by, "height": status.height, "payments": payments}
+            details: dict[str, Any] = {
+                "paid_by": status.paid_by,
+                "height": status.height,
+                "payments": payments,
+            }
+            if asked.capture == "manual":
+                details["authorizations"] = list(map(authorization_document, status.authorizations))
             show_json(summary | details)
         else:
             show_pairs(summary)

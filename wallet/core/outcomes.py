@@ -13,11 +13,14 @@ from tallystick.network.proofs import aml_findings as findings
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import Payment, PaymentFields, payment_of
+from tallystick.network.proofs.payment_details import Payment, PaymentFields, legs_in, payment_of
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason, reason_of
+from tallystick.network.wire.transactions import Instruction, Transaction
+from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet import transaction_ref as reference
+from tallystick.wallet.core.advice import advice_for
 
 T = TypeVar("T")
 
@@ -106,12 +109,34 @@ class Proven(Told, PaymentFields):
     @property
     def payment(self) -> Payment | None:
         """The payer, payee and amount, decoded from the signed transaction. None if it moves no
-        money or there is no proof.
+        money, has several `legs`, or there is no proof.
         """
         if self.exponents is None or not self._signed:
             return None
         moved_minor = None if self.receipt is None else moved_in(self.receipt.outcome)
         return payment_of(self._signed, self.exponents, moved_minor)
+
+    @property
+    def legs(self) -> tuple[Payment, ...]:
+        """Every leg of the payment: one for a plain payment, and several for a split or a deal.
+        They have moved only if the outcome is `Settled`.
+        """
+        signed = self._transaction
+        if self.exponents is None or signed is None:
+            return ()
+        moved_minor = None if self.receipt is None else moved_in(self.receipt.outcome)
+        return legs_in(signed, self.exponents, moved_minor)
+
+    @property
+    def advice(self) -> str:
+        """What to do about an outcome that did not settle. It can be empty."""
+        reason = getattr(self, "reason", None)
+        return "" if reason is None else advice_for(reason, self._transaction)
+
+    @property
+    def _transaction(self) -> Transaction | None:
+        raw = self._signed
+        return decode(raw) if raw and later_kind(raw) is None else None
 
     @property
     def height(self) -> int | None:
@@ -124,7 +149,7 @@ class Proven(Told, PaymentFields):
 
     def _line(self, said: str, about: str = "") -> str:
         """Format the outcome as one human-readable line."""
-        about = about or str(self.payment or f"account {self.reference.account.hex()}")
+        about = about or "; ".join(map(str, self.legs)) or f"account {self.reference.account.hex()}"
         block = "" if self.height is None else f", block {self.height}"
         return f"{said}: {about}, id {self.reference.id.hex()}{block}"
 
@@ -312,14 +337,14 @@ class Pending(Told):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Interim(Proven):
-    """Non-final outcome: the payment was ordered, and is waiting for funds or for manual review.
-    Query again with `resolve`.
+    """Non-final outcome: the payment was ordered, and is waiting for funds, for manual review, for
+    its capture or for the other side of a deal. Query again with `resolve`.
 
     Attributes:
         reference: The transaction's identifiers.
         receipt: The verified receipt. The receipt shows the payment's state as of one block, not
             its final outcome.
-        state: "queued" while waiting for funds, or "held" while waiting for review.
+        state: "queued" while waiting for funds, or "held" while its funds are reserved.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
@@ -336,7 +361,13 @@ class Interim(Proven):
     __repr__ = readable
 
     def __str__(self) -> str:
-        return self._line(f"{self.state} ({self.reason.code})")
+        state = "authorized" if self.is_authorized else self.state
+        return self._line(f"{state} ({self.reason.code})")
+
+    @property
+    def is_authorized(self) -> bool:
+        """Whether this is an authorization that awaits capture. The payee has not been paid."""
+        return self.reason is RejectReason.AWAITING_CAPTURE
 
     @property
     def sentence(self) -> str:
@@ -354,6 +385,12 @@ Outcome: TypeAlias = Settled | Rejected | Expired | Received | Accepted | Pendin
 def is_final(outcome: Outcome) -> TypeGuard[FinalOutcome]:
     """Return whether an outcome is final: `Settled`, `Rejected` or `Expired`."""
     return isinstance(outcome, Settled | Rejected | Expired)
+
+
+def instruction_in(outcome: Told) -> Instruction | None:
+    """Return the split, authorization or side of a deal that an outcome's receipt contains."""
+    signed = outcome._transaction if isinstance(outcome, Proven) and outcome.receipt else None
+    return signed if isinstance(signed, Instruction) else None
 
 
 def before(outcome: T) -> T:

@@ -30,6 +30,8 @@ from tallystick.network.wire.transactions import (
     ChangeMembers,
     ChangePolicy,
     Decide,
+    Envelope,
+    Instruction,
     Issue,
     NewAsset,
     NewLimit,
@@ -38,7 +40,9 @@ from tallystick.network.wire.transactions import (
     OpenAccount,
     Payment,
     RaiseLevel,
+    Redeem,
     ReplaceKeys,
+    Resolve,
     Transaction,
     Transfer,
 )
@@ -61,6 +65,9 @@ T = TypeVar(
     Decide,
     Appoint,
     Attest,
+    Instruction,
+    Resolve,
+    Redeem,
 )
 
 VALID_FOR_MS: Final = 600_000
@@ -406,17 +413,26 @@ def same_intent(one: Transaction, other: Transaction) -> bool:
     the equivalent plain transfer, because a caller who is told that the first one was rejected
     would pay again.
     """
-    if isinstance(one, Payment) or isinstance(other, Payment):
+    if isinstance(one, Payment | Instruction) or isinstance(other, Payment | Instruction):
         one, other = _as_transfer(one), _as_transfer(other)
     return _bare(one) == _bare(other)
 
 
 def _as_transfer(transaction: Transaction) -> Transaction:
-    """Normalize the two payment transaction types, `Payment` and `Transfer`, to one form so that
-    their details can be compared.
+    """Normalize the payment transaction types to one form so that their details can be compared.
 
-    A `Payment` has no `settle_by_ms`, and names its request in a field of its own.
+    That form is a `Transfer` wherever one could make the same payment. How long and why a payment
+    may wait is dropped, because a retry computes its deadlines from a later time.
     """
+    if isinstance(transaction, Instruction):
+        transaction = msgspec.structs.replace(
+            transaction, settle_by_ms=0, options=0, priority=0, earliest_ms=0
+        )
+        if len(transaction.legs) == 1 and not transaction.is_authorization:
+            fields = {name: getattr(transaction, name) for name in Envelope.__struct_fields__}
+            fields |= msgspec.structs.asdict(transaction.legs[0])
+            del fields["debtor"]
+            transaction = Payment(**fields, priority=0, request=transaction.request)
     if isinstance(transaction, Payment) and ZERO in (transaction.request, transaction.payload_root):
         shared = set(Transfer.__struct_fields__) & set(Payment.__struct_fields__)
         values = {name: getattr(transaction, name) for name in shared}

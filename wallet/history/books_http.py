@@ -47,6 +47,7 @@ from tallystick.wallet.history.entries import (
 from tallystick.wallet.history.held_payments import CaseAnswer, CasesAnswer
 from tallystick.wallet.history.incoming import warn_of_unknown
 from tallystick.wallet.history.line_decoder import decode_line
+from tallystick.wallet.history.pending_instructions import PendingAnswer, PendingPageAnswer
 from tallystick.wallet.history.receipt_checks import check_period, proven
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
 from tallystick.wallet.history.returns import ReturnedAnswer
@@ -147,7 +148,9 @@ class BooksQueries:
                 break
             asked[goes_on] = page.next
         places = [place_from(each.place) for each in found]
-        if any(not (one > two if newest_first else one < two) for one, two in pairwise(places)):
+        in_order = all(one >= two if newest_first else one <= two for one, two in pairwise(places))
+        legs = {(place, each.leg) for place, each in zip(places, found, strict=True)}
+        if not in_order or len(legs) < len(found):
             raise Untrusted("the books service returned duplicate or out-of-order payments")
         return found
 
@@ -163,15 +166,15 @@ class BooksQueries:
         """
         path = f"/v1/accounts/{account.hex()}/requests/{commitment.hex()}"
         entries: list[Entry] = []
-        last, after = (-1, -1), None
+        last, after = (-1, -1, 0), None
         while True:
             page = await self._get(path, {"after": after}, RequestPaymentsAnswer, reached)
             lines = [decode_line(each) for each in page.lines]
             for line in await self._with_receipts(lines) if receipts else lines:
                 entry = proven(self._checker, account, line) if receipts else entry_of(line)
-                if place_from(entry.place) <= last:
+                if (*place_from(entry.place), entry.leg) <= last:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
-                last = place_from(entry.place)
+                last = (*place_from(entry.place), entry.leg)
                 if entry.status not in STATUSES:
                     warn_of_unknown(entry)
                     continue
@@ -184,6 +187,23 @@ class BooksQueries:
             if page.next is None or not lines:
                 return RequestPayments(tuple(entries), page.processing, page.as_of)
             after = page.next
+
+    async def pending(
+        self, account: "AccountId", request: bytes | None, reached: int
+    ) -> tuple[list[PendingAnswer], int]:
+        """Return the unverified list of pending instructions that involve an account, and the
+        ledger time as of which it is complete.
+        """
+        asked = {"account": account.hex(), "request": None if request is None else request.hex()}
+        page = await self._get("/v1/pending", asked, PendingPageAnswer, reached)
+        found, last, time_ms = list(page.pending), (0, 0), page.as_of.time_ms
+        while page.next is not None:
+            if place_from(page.next) <= last:
+                raise Untrusted("the books service returned a cursor that does not advance")
+            last = place_from(page.next)
+            page = await self._get("/v1/pending", asked | {"after": page.next}, PendingPageAnswer)
+            found += page.pending
+        return found, time_ms
 
     async def returned(self, account: "AccountId", place: str, reached: int) -> ReturnedAnswer:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, or is

@@ -9,13 +9,16 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
+from tallystick.network.wire.transactions import ChangePolicy
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.books_http import BooksQueries
+from tallystick.wallet.history.control_history import ControlHistory
 from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of
 from tallystick.wallet.history.event_stream import BooksEventStream
 from tallystick.wallet.history.held_payments import CaseAnswer
 from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
+from tallystick.wallet.history.limit_replay import LimitReplay, replay
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
@@ -87,6 +90,7 @@ class BooksClient:
         """The bank's payee directory, which maps names, IBANs and account numbers to ledger
         accounts.
         """
+        self.control_history = ControlHistory(self._endpoints)
         self._checker = checker
         self.orders = Orders()
         """The known payment requests, used to add order references to entries."""
@@ -158,6 +162,17 @@ class BooksClient:
         found = await self._asking.request_payments(account, commitment, receipts, reached)
         return replace(found, entries=tuple(map(self.orders.named, found.entries)))
 
+    async def pending(
+        self, account: "AccountId", request: bytes | None
+    ) -> tuple[list[tuple[bytes, ...]], int]:
+        """Return the unverified (payer, id, digest) of each pending instruction that involves an
+        account, and the ledger time as of which the list is complete.
+        """
+        reached = await self._nodes.height(self._endpoints.patience.answer_s)
+        found, time_ms = await self._asking.pending(account, request, reached)
+        names = dict.fromkeys((each.payer.account, each.id, each.digest) for each in found)
+        return [tuple(map(bytes.fromhex, each)) for each in names], time_ms
+
     async def returned(self, account: "AccountId", place: str) -> ReturnedAnswer:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, after
         the books service has caught up with the nodes.
@@ -190,6 +205,10 @@ class BooksClient:
             Unreachable: The books service did not respond.
         """
         return await self._asking.changes(filters, limit)
+
+    async def replay(self, change: ChangePolicy, days: int) -> LimitReplay:
+        """Replay a change of limit rows on past payments. See `Wallet.replay_change`."""
+        return await replay(self._endpoints, change, days)
 
     async def note_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
         """Store your bank's own references for its payments, so that lists show them and searches
@@ -260,7 +279,7 @@ class BooksClient:
             except Unreachable as error:
                 raise Unreachable(f"The books service did not respond: {error.message}") from None
 
-        return Incoming(begin, newest, after)
+        return Incoming(begin, newest, after, asset)
 
     async def _reached(self) -> str | None:
         """Return the ledger's current block height, formatted as a stream cursor. Return None if

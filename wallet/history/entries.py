@@ -13,7 +13,9 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.proofs.receipts import Receipt
+from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.wallet.transport.responses import HexText, Text
 
@@ -58,6 +60,9 @@ class LineAnswer(Struct, frozen=True):
     request: HexText | None = None
     refunds: Place | None = None
     receipt: dict[str, Any] | None = None
+    kind: Text = ""
+    leg: Annotated[int, Meta(ge=0, lt=bounds.LEGS_MAX)] = 0
+    side: Text = ""
 
 
 class AsOfAnswer(Struct, frozen=True):
@@ -157,7 +162,7 @@ class Entry:
     time_ms: int
     account: AccountId
     counterparty: AccountId | None
-    """The other account, or None for an issuance."""
+    """The other account, or None for an issuance or a redemption."""
     bank: str
     """The name of the counterparty's bank, if known."""
     asset: str
@@ -166,8 +171,8 @@ class Entry:
     moved: Decimal
     """The change in the account's balance: negative for outgoing funds, and 0 if nothing moved.
 
-    It is also positive when the reserved funds of a held payment are returned. Use `received` to
-    test for an incoming payment.
+    It is also positive when reserved funds are returned, such as the rest of a partly captured
+    authorization. Use `received` to test for an incoming payment.
     """
     balance: Decimal
     """The account's balance after this entry."""
@@ -198,6 +203,16 @@ class Entry:
     """The position of the payment that this one refunds in full or in part. Empty if it is not a
     refund.
     """
+    kind: str = field(default="", compare=False)
+    """"instruction" for a split, authorization or deal, "seize", "redeem", or otherwise empty."""
+    leg: int = field(default=0, compare=False)
+    """The index of this entry's leg within its payment. A payment with several legs has one entry
+    for each leg that involves the account, all with the same `place`.
+    """
+    side: str = field(default="", compare=False)
+    """If `kind` is set, whether the account is the leg's "payer" or its "payee"."""
+    legs: tuple[Payment, ...] = field(default=(), compare=False)
+    """All legs of a split, authorization or deal, if the entry was verified against its receipt."""
 
     __repr__ = readable
 
@@ -205,20 +220,24 @@ class Entry:
         if self.status not in STATUSES:
             return f"entry {self.place} ({self.status}): upgrade tallystick to read it"
         verb = "from" if self.received else "to"
-        whom = "issued" if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
+        alone = "redeemed" if self.kind == "redeem" else "issued"
+        whom = alone if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
         still = "it may still settle" if self.status in OPEN else "no money moved"
         said = "" if self.status == "settled" else f" ({self.status}: {self.reason or still})"
-        said += ", reserved funds returned" if self.moved > 0 and not self.received else ""
+        said += ", seized" if self.kind == "seize" else ""
+        shown = self.moved or self.amount
+        if self.moved > 0 and not self.received:
+            is_capture = self.status == "settled"
+            said += f", {self.moved} not captured" if is_capture else ", reserved funds returned"
+            shown = self.amount if is_capture else shown
         what = f", {self.order}" if self.order else ""
         what += f", refund of {self.refunds}" if self.refunds else ""
-        return (
-            f"{self.moved or self.amount} {self.asset} {whom}{what}{said}, balance {self.balance}"
-        )
+        return f"{shown} {self.asset} {whom}{what}{said}, balance {self.balance}"
 
     @property
     def received(self) -> bool:
         """Whether this entry is a settled payment into the account."""
-        return self.status == "settled" and self.moved > 0
+        return self.status == "settled" and self.moved > 0 and self.side != "payer"
 
     @property
     def time(self) -> datetime:
@@ -273,6 +292,9 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         request=bytes.fromhex(line.request or ""),
         refunds=line.refunds or "",
         receipt=receipt,
+        kind=line.kind,
+        leg=line.leg,
+        side=line.side,
     )
 
 

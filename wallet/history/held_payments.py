@@ -137,7 +137,7 @@ class WaitingPayment:
 
     @property
     def payment(self) -> Payment | None:
-        """The payer, payee, amount and asset."""
+        """The payer, payee, amount and asset, or None for a split. See `outcome.legs`."""
         return self.outcome.payment
 
     def __str__(self) -> str:

@@ -6,7 +6,7 @@ bank's name and the notes of the payer's bank.
 """
 
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
@@ -14,13 +14,23 @@ from zoneinfo import ZoneInfo
 
 from tallystick.network.proofs.outcome_checks import ended_later
 from tallystick.network.proofs.payment_refs import named_by, refunded
-from tallystick.network.proofs.receipts import Cause
+from tallystick.network.proofs.postings import own_legs, postings_of
+from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.network.proofs.statement_file import contents_of
 from tallystick.network.wire.date_periods import days_of, midnight_ms
 from tallystick.network.wire.errors import present
+from tallystick.network.wire.money import decimals_of
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.network.wire.transactions import Issue, Transaction
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Instruction,
+    Issue,
+    Leg,
+    Redeem,
+    Seize,
+    Transaction,
+)
+from tallystick.network.wire.transactions.codec import NUMBER_OF, decode, later_kind
 from tallystick.wallet.argument_checks import refusing
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import BadFile, Denied, Untrusted
@@ -30,6 +40,7 @@ from tallystick.wallet.history.entries import (
     UNKNOWN,
     Entry,
     LineAnswer,
+    decimal_of,
     entry_of,
     place_from,
 )
@@ -44,6 +55,13 @@ _CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
 )
 """The causes of outcomes whose effect on balances this release knows."""
+
+_KINDS: Final[dict[type[Transaction], str]] = {
+    Instruction: "instruction",
+    Seize: "seize",
+    Redeem: "redeem",
+}
+"""The transaction types whose entries are derived leg by leg, and their `Entry.kind`."""
 
 _RECEIPT_VERSION_MAX: Final = 2
 """The latest version of receipts and outcomes that this release can verify."""
@@ -80,16 +98,17 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
     told = entry_of(line, receipt)
     is_later_kind = later_kind(receipt.transaction) is not None
     is_elsewhere = (receipt.outcome.height, receipt.outcome.index) != place_from(line.place)
-    if is_elsewhere and (is_later_kind or receipt.outcome.cause not in _CAUSES):
+    if is_elsewhere and (is_later_kind or not _is_known_cause(receipt)):
         raise Untrusted("the books service returned the receipt of another ledger position")
     if is_later_kind:
         return as_unknown(told)
     true = _as_proven(told, outcome, account)
     if true == told:
         return _named(true, decode(receipt.transaction))
-    if receipt.outcome.cause not in _CAUSES:
+    if not _is_known_cause(receipt):
         return as_unknown(told)
-    wrong = [name for name in Entry.__slots__ if getattr(true, name) != getattr(told, name)]
+    compared = (each.name for each in fields(Entry) if each.compare)
+    wrong = [name for name in compared if getattr(true, name) != getattr(told, name)]
     raise Untrusted(
         "the books service returned a payment that does not match its receipt: "
         f"{', '.join(wrong) or 'another one'}"
@@ -105,9 +124,15 @@ def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnsw
         outcome = checker.receipt_of_place("the books service", line.receipt)
         receipt = present(outcome.receipt, "a proven history line has no receipt")
         true = _as_proven(replace(told, receipt=receipt), outcome, account)
-        if true.place == told.place and receipt.outcome.cause in _CAUSES:
+        if true.place == told.place and _is_known_cause(receipt):
             return _named(true, decode(receipt.transaction))
     return as_unknown(told)
+
+
+def _is_known_cause(receipt: Receipt) -> bool:
+    """Return whether this release knows what the receipt's outcome does to balances."""
+    is_instruction = receipt.outcome.kind == NUMBER_OF[Instruction]
+    return receipt.outcome.cause in (tuple(Cause) if is_instruction else _CAUSES)
 
 
 def _is_later_version(receipt: dict[str, Any]) -> bool:
@@ -124,7 +149,14 @@ def as_unknown(entry: Entry) -> Entry:
     """
     zero = Decimal(0)
     return replace(
-        entry, status=UNKNOWN, amount=zero, moved=zero, request=b"", refunds="", receipt=None
+        entry,
+        status=UNKNOWN,
+        amount=zero,
+        moved=zero,
+        request=b"",
+        refunds="",
+        receipt=None,
+        legs=(),
     )
 
 
@@ -174,6 +206,8 @@ def check_period(statement: "ProvenStatement", period: str, zone: str, reached: 
 def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
     """Return the entry with every field that the receipt proves replaced by the proven value."""
     receipt, payment = outcome.receipt, outcome.payment
+    if receipt is not None and receipt.outcome.kind in map(NUMBER_OF.get, _KINDS):
+        return _leg_as_proven(told, outcome, receipt, account)
     if receipt is None or payment is None or account not in (payment.payer, payment.payee):
         raise Untrusted("the books service returned another account's payment")
     settled = isinstance(outcome, Settled)
@@ -199,7 +233,63 @@ def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> 
         reason=_reason(reason, told),
         advice="" if settled else told.advice,
         id=payment.id,
+        kind="",
+        leg=0,
+        side="",
     )
+
+
+def _leg_as_proven(
+    told: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
+) -> Entry:
+    """Return the proven entry for one leg of an instruction, or for a seizure or redemption.
+
+    An outcome covers only the legs that its sender pays. The payee has an entry only if it is paid.
+    """
+    signed, result = decode(receipt.transaction), receipt.outcome
+    postings = {(each.account, each.asset): each for each in postings_of(signed, result)}
+    leg, settled = _leg_at(signed, told.leg), isinstance(outcome, Settled)
+    debit, credit = postings.get((leg.debtor, leg.asset)), postings.get((leg.creditor, leg.asset))
+    paid_minor = 0 if credit is None else credit.in_minor
+    if isinstance(signed, Redeem) and debit is not None:
+        paid_minor = debit.out_minor
+    is_payee = account == leg.creditor and paid_minor > 0
+    if not is_payee and account != leg.debtor:
+        raise Untrusted("the books service returned another account's payment")
+    reserved = 0 if debit is None else debit.reserved_minor
+    reserved_minor = leg.amount_minor * ((reserved > 0) - (reserved < 0))
+    exponent = (outcome.exponents or {}).get(leg.asset, decimals_of(leg.asset))
+    reason = None if isinstance(outcome, Settled) else outcome.reason
+    amount = decimal_of(str(paid_minor or leg.amount_minor), exponent)
+    other = leg.debtor if is_payee else leg.creditor
+    return replace(
+        told,
+        place=f"{result.height}-{result.index}",
+        time_ms=receipt.block.header.time_ms,
+        account=account,
+        counterparty=None if isinstance(signed, Redeem) else other,
+        asset=leg.asset,
+        # An unknown asset has no decimal places, so the amounts cannot be compared.
+        amount=told.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
+        moved=amount if is_payee else decimal_of(str(-paid_minor - reserved_minor), exponent),
+        status=_status(outcome),
+        reason=_reason(reason, told),
+        advice="" if settled else told.advice,
+        id=signed.id,
+        kind=_KINDS[type(signed)],
+        side="payee" if is_payee else "payer",
+        legs=outcome.legs,
+    )
+
+
+def _leg_at(signed: Transaction, index: int) -> Leg:
+    """Return the leg with this index. Raise `Untrusted` unless the transaction pays such a leg."""
+    legs = signed.legs if isinstance(signed, Instruction) else own_legs(signed)
+    if isinstance(signed, Redeem):
+        legs = (Leg(signed.account, NO_ACCOUNT, signed.asset, signed.amount_minor),)
+    if index >= len(legs) or (len(legs) > 1 and legs[index].debtor != signed.account):
+        raise Untrusted("the books service returned a leg that the receipt does not cover")
+    return legs[index]
 
 
 def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:

@@ -4,6 +4,9 @@ A payment's refunds form a numbered sequence, and each refund's id is derived fr
 that number. A wallet adds up all earlier refunds before it uses the next id, and the ledger accepts
 each id only once. `core.refund_ids` derives the ids and names, and `UsedIds` looks up whether an id
 was used.
+
+A refund returns one leg of a payment. The ledger identifies that leg by the payment's position, the
+refunding account and the asset, because an account receives each asset at most once per payment.
 """
 
 import re
@@ -56,15 +59,16 @@ NOT_PROVEN: Final = "the books service reported a payment that no receipt proves
 
 async def refund(
     wallet: PayingWallet,
-    payment: Entry | str,
+    payment: Entry | Settled | str,
     amount: str | Decimal | None,
     name: str,
     request: PaymentRequest | None,
     timeout_s: float | None,
     may_wait: bool = False,
+    leg: int | None = None,
 ) -> Outcome:
     """Implement `Wallet.refund`."""
-    payment = await _proven(wallet, payment)
+    payment = await _proven(wallet, payment, leg)
     await wallet._know(payment.asset)
     with refusing():
         payer, came_minor = _to_refund(wallet, payment)
@@ -87,7 +91,7 @@ async def refund(
         if found is not None:
             number += 1
             used.append(found)
-            if isinstance(found, Settled | Interim):
+            if isinstance(found, Settled | Interim) and _is_of_leg(found, payment):
                 given = _amount_minor(found)
                 if named_by(decode(found.receipt.transaction)) == named:
                     return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
@@ -125,12 +129,19 @@ async def refunded_minor(
         if found is None:
             break
         used.append(found)
+        if not _is_of_leg(found, payment):
+            continue
         if isinstance(found, Settled):
             settled_minor += _amount_minor(found)
         elif isinstance(found, Interim):
             held_minor += _amount_minor(found)
     back = await returned(wallet, payment, used, timeout_s)
     return settled_minor + back.settled_minor, held_minor + back.pending_minor
+
+
+def _is_of_leg(found: ReceiptOutcome, payment: Entry) -> bool:
+    """Return False for a refund of another leg that the account received in the same payment."""
+    return found.asset in (None, payment.asset)
 
 
 def _amount_minor(found: Settled | Interim) -> int:
@@ -207,24 +218,28 @@ async def _refunded(
         raise
 
 
-async def _proven(wallet: PayingWallet, payment: Entry | str) -> Entry:
+async def _proven(wallet: PayingWallet, payment: Entry | Settled | str, leg: int | None) -> Entry:
     """Return the payment as proven by its receipt, so that a dishonest books service cannot
     redirect the refund.
     """
+    if isinstance(payment, Settled):
+        payment = f"{payment.receipt.outcome.height}-{payment.receipt.outcome.index}"
     if isinstance(payment, str):
-        return await _entry_at(wallet, payment)
+        return await _entry_at(wallet, payment, leg)
+    if leg not in (None, payment.leg):
+        return await _entry_at(wallet, payment.place, leg)
     if payment.account != wallet.account:
         raise NotSent(RejectReason.BAD_FIELD, NOT_OURS)
     if payment.receipt is not None:
         return payment
-    true = await _entry_at(wallet, payment.place)
+    true = await _entry_at(wallet, payment.place, payment.leg)
     told = payment.counterparty, payment.moved, payment.asset
     if told != (true.counterparty, true.moved, true.asset):
         raise Untrusted(NOT_PROVEN)
     return true
 
 
-async def _entry_at(wallet: PayingWallet, place: str) -> Entry:
+async def _entry_at(wallet: PayingWallet, place: str, leg: int | None = None) -> Entry:
     """Fetch the account's history entry at a ledger position, such as 48210-17, and verify its
     receipt.
 
@@ -237,17 +252,29 @@ async def _entry_at(wallet: PayingWallet, place: str) -> Entry:
             f"{place!r} is not a valid position; expected a value such as 48210-17",
         )
     height, index = int(found[1]), int(found[2])
-    entry = await _look_up(wallet, height, index)
-    if entry is None:
+    entries = await _look_up(wallet, height, index)
+    if not entries:
         await wallet.books.catch_up(wallet.account, height)
-        entry = await _look_up(wallet, height, index)
-    if entry is None:
+        entries = await _look_up(wallet, height, index)
+    if not entries:
         raise NotFound(f"This account received no payment at position {place}.")
-    return entry
+    return _chosen_leg(entries, leg)
 
 
-async def _look_up(wallet: PayingWallet, height: int, index: int) -> Entry | None:
-    """Return the account's entry at a position, or None if the books service has none."""
+def _chosen_leg(entries: list[Entry], leg: int | None) -> Entry:
+    """Select the leg to refund among an account's entries for one payment."""
+    received = [each for each in entries if each.received]
+    chosen = [each for each in received if leg in (None, each.leg)]
+    if len(chosen) == 1 or not received:
+        return (chosen or entries)[0]
+    own = " and ".join(f"leg {each.leg} ({each.amount} {each.asset})" for each in received)
+    detail = f"this account received {own} of the payment, and can refund only what it received"
+    hint = "Name one of those legs (`leg=` or `--leg`). Each other payee refunds its own leg."
+    raise NotSent(RejectReason.BAD_FIELD, detail, hint=hint)
+
+
+async def _look_up(wallet: PayingWallet, height: int, index: int) -> list[Entry]:
+    """Return the account's entries at a position: one for each leg that involves it."""
     before = f"{height}-{index - 1}" if index else f"{max(0, height - 1)}-{INDEX_MAX}"
     try:
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=True)
@@ -255,7 +282,7 @@ async def _look_up(wallet: PayingWallet, height: int, index: int) -> Entry | Non
         lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=False)
         if await reads_the_ledger(wallet.endpoints, wallet.checker):
             raise Untrusted(NOT_PROVEN) from None
-    return lines[0] if lines and lines[0].place == f"{height}-{index}" else None
+    return [each for each in lines if each.place == f"{height}-{index}"]
 
 
 def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:

@@ -9,18 +9,21 @@ number advances only after an attempt has ended without paying.
 
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime, timedelta
 from decimal import Decimal
 from secrets import token_hex
 from typing import Final, Protocol
 
 from msgspec import structs
 
+from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transaction
+from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.argument_checks import id_from, refusing
-from tallystick.wallet.core import hold_builder, tx_builder
+from tallystick.wallet.core import hold_builder, instruction_builder, tx_builder
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import (
     FinalOutcome,
@@ -31,7 +34,13 @@ from tallystick.wallet.core.outcomes import (
     Settled,
     before,
 )
-from tallystick.wallet.core.payment_request import CLOCK_MS, ENDED, PaymentRequest, amount_to_pay
+from tallystick.wallet.core.payment_request import (
+    CLOCK_MS,
+    ENDED,
+    PaymentRequest,
+    amount_to_pay,
+    legs_for,
+)
 from tallystick.wallet.errors import (
     Archived,
     NotSent,
@@ -94,6 +103,7 @@ class PayingWallet(Protocol):
         self, unknown: OutcomeUnknown, meant: Transaction | None
     ) -> Interim: ...
     async def _know(self, asset: str) -> None: ...
+    async def _require_instructions(self, what: str) -> None: ...
     def _time_ms(self) -> int: ...
 
 
@@ -104,9 +114,12 @@ async def pay_request(
     id_: PaymentId | str | None,
     timeout_s: float | None,
     may_wait: bool,
+    review_until: datetime | timedelta | None = None,
 ) -> Outcome:
     """Implement `Wallet.pay_request`."""
     asked = PaymentRequest.read(request) if isinstance(request, str) else request
+    if asked.form > 1 or review_until is not None:
+        await wallet._require_instructions("This payment")
     if (paid := await confirm_unless_paid(wallet, asked, id_, timeout_s)) is not None:
         return paid
     await wallet._know(asked.asset)
@@ -123,7 +136,9 @@ async def pay_request(
     for number in range(ATTEMPTS_MAX):
         attempt = asked.attempt(wallet.account, number, named)
         try:
-            outcome = await _attempt(wallet, asked, minor, attempt, timeout_s, may_wait, not drawn)
+            outcome = await _attempt(
+                wallet, asked, minor, attempt, timeout_s, may_wait, not drawn, review_until
+            )
         except WalletError as error:
             if drawn and error.reference is not None:
                 error.hint = (
@@ -131,7 +146,7 @@ async def pay_request(
                 )
                 error.add_note(f"hint: {error.hint}")
             raise
-        if not _ended_before(outcome):
+        if not ended_before(outcome):
             return outcome
     detail = (
         f"{ATTEMPTS_MAX} attempts to pay this request were rejected; ask the payee for a new "
@@ -177,6 +192,7 @@ async def _attempt(
     timeout_s: float | None,
     may_wait: bool,
     may_repeat: bool,
+    review_until: datetime | timedelta | None,
 ) -> Outcome:
     """Make one attempt to pay a payment request. If the attempt's id was already used, return the
     earlier outcome instead.
@@ -187,11 +203,13 @@ async def _attempt(
     # and pays nothing.
     now_ms = wallet._time_ms()
     has_ended = now_ms >= asked.until_ms
+    is_instruction = asked.form > 1 or review_until is not None
     # No attempt is older than the request. While the ledger still reserves all ids used since then,
     # it prevents a second payment by itself and the lookup is optional. This does not hold for
-    # `may_wait`, whose deadline is later.
+    # a holdable `Payment`, whose deadline is later.
+    is_holdable = may_wait and not is_instruction
     if may_repeat and (
-        has_ended or may_wait or not is_reserved(wallet, asked.made_s * 1_000, now_ms)
+        has_ended or is_holdable or not is_reserved(wallet, asked.made_s * 1_000, now_ms)
     ):
         found = await done_under(wallet, attempt, timeout_s)
         if found is not None:
@@ -203,7 +221,11 @@ async def _attempt(
                 return found
     if has_ended:
         raise NotSent(RejectReason.SETTLE_BY_PASSED, ENDED)
-    payment = _payment(wallet, asked, minor, attempt, now_ms, may_wait)
+    payment = (
+        _instruction(wallet, asked, minor, attempt, now_ms, may_wait, review_until)
+        if is_instruction
+        else _payment(wallet, asked, minor, attempt, now_ms, may_wait)
+    )
     outcome = await wallet.send_once(payment, timeout_s, "ordered" if may_wait else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
         # The earlier attempt had a different amount or type.
@@ -257,6 +279,40 @@ def _payment(
     return structs.replace(longest, valid_until_ms=min(longest.valid_until_ms, asked.until_ms))
 
 
+def _instruction(
+    wallet: PayingWallet,
+    asked: PaymentRequest,
+    minor: int,
+    id_: PaymentId,
+    now_ms: int,
+    may_wait: bool,
+    review_until: datetime | timedelta | None,
+) -> Instruction:
+    """Build the unsigned authorization, split or long-held payment for a request.
+
+    Only an authorization can settle after the request expires, and it must be ordered before then.
+    """
+    is_manual = asked.capture == "manual"
+    settle_by_ms = min(asked.until_ms, now_ms + bounds.PENDING_MS_MAX)
+    if is_manual:
+        settle_by_ms = now_ms + asked.capture_within_s * 1_000
+    elif review_until is not None:
+        settle_by_ms = min(settle_by_ms, instruction_builder.deadline_ms(review_until, now_ms))
+    longest_ms = min(tx_builder.VALID_FOR_MS, wallet.terms.max_validity_ms)
+    return instruction_builder.instruction(
+        wallet.terms,
+        legs_for(asked, wallet.account, minor),
+        account=wallet.account,
+        id=id_,
+        now_ms=now_ms,
+        valid_for_ms=min(longest_ms, asked.until_ms - now_ms) if is_manual else None,
+        settle_by_ms=settle_by_ms,
+        request=asked.commitment,
+        capturer=asked.payee if is_manual else NO_ACCOUNT,
+        options=InstructionOption.MAY_HOLD if may_wait and not is_manual else 0,
+    )
+
+
 async def done_under(
     wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
@@ -301,6 +357,6 @@ def is_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
     return latest_ms + min(CLOCK_MS, longest_ms // 10) < since_ms + 2 * longest_ms
 
 
-def _ended_before(outcome: Outcome) -> bool:
+def ended_before(outcome: Outcome) -> bool:
     """Return whether the outcome is a rejection or expiry from an earlier call."""
     return getattr(outcome, "rejected_before", False) or getattr(outcome, "expired_before", False)

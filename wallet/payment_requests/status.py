@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
+from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.request_payments import RequestPayments
@@ -37,9 +38,19 @@ class RequestState(StrEnum):
     """The request was paid and fully refunded."""
     EXPIRED = "expired"
     """The request is unpaid, and its deadline has passed on the ledger."""
+    AUTHORIZED = "authorized"
+    """The payer's funds are reserved, but nothing is paid until you capture them."""
 
     def __bool__(self) -> bool:
         return self is RequestState.PAID
+
+
+class Authorizations(NamedTuple):
+    """The open authorizations of a payment request."""
+
+    items: tuple[Authorization, ...]
+    time_ms: int
+    """The ledger time as of which the list is complete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +77,7 @@ class RequestStatus:
     `PAID`.
 
     The amounts are in the request's asset, and count only the payments that satisfy the request.
+    For a split, they count only this account's share.
     """
 
     state: RequestState
@@ -79,6 +91,10 @@ class RequestStatus:
     """Every settled payment that refers to the request, oldest first, including mismatched ones."""
     height: int
     """The newest block that the books service had indexed."""
+    authorized: Decimal = Decimal(0)
+    """The total of `authorizations`."""
+    authorizations: tuple[Authorization, ...] = ()
+    """The open authorizations that satisfy a request with manual capture, oldest first."""
 
     def __bool__(self) -> bool:
         return bool(self.state)
@@ -90,7 +106,11 @@ class RequestStatus:
 
 
 async def request_status(
-    wallet: PayingWallet, request: PaymentRequest, receipts: bool, timeout_s: float | None
+    wallet: PayingWallet,
+    request: PaymentRequest,
+    receipts: bool,
+    timeout_s: float | None,
+    authorized: Authorizations | None = None,
 ) -> RequestStatus:
     """Implement `Wallet.request_status`."""
     found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
@@ -109,7 +129,8 @@ async def request_status(
         refunding = _amount(wallet, held_minor, entry.asset)
         refundable = max(entry.moved - refunded - refunding, _amount(wallet, 0, entry.asset))
         payments.append(RequestPayment(entry, verdict, refunded, refunding, refundable))
-    return _status(wallet, request, found, payments)
+    authorized = authorized or Authorizations((), found.as_of.time_ms)
+    return _status(wallet, request, found, payments, authorized)
 
 
 def _status(
@@ -117,11 +138,18 @@ def _status(
     request: PaymentRequest,
     found: RequestPayments,
     payments: Sequence[RequestPayment],
+    authorized: Authorizations,
 ) -> RequestStatus:
+    shares = {each.account: each.amount_minor for each in request.split}
+    own_minor = shares.get(request.payee, request.amount_minor)
+    captured = {(each.entry.counterparty, each.entry.id) for each in payments}
+    still_open = tuple(
+        each for each in authorized.items if (each.payer, each.outcome.reference.id) not in captured
+    )
     processing_minor = sum(
         int(each.amount_minor)
         for each in found.processing
-        if each.asset == request.asset and request.amount_minor in (0, int(each.amount_minor))
+        if each.asset == request.asset and own_minor in (0, int(each.amount_minor))
     )
     valid = [each for each in payments if each.verdict]
     zero = _amount(wallet, 0, request.asset)
@@ -129,12 +157,14 @@ def _status(
     refundable = sum((each.refundable for each in valid), zero)
     if refundable:
         state = RequestState.PAID
+    elif still_open and (request.several or not valid):
+        state = RequestState.AUTHORIZED
     elif processing_minor and (request.several or not valid):
         state = RequestState.PROCESSING
     elif valid:
         state = RequestState.REFUNDING if refunding else RequestState.REFUNDED
     else:
-        has_ended = found.as_of.time_ms > request.until_ms
+        has_ended = min(found.as_of.time_ms, authorized.time_ms) > request.until_ms
         state = RequestState.EXPIRED if has_ended else RequestState.OPEN
     return RequestStatus(
         state=state,
@@ -146,6 +176,8 @@ def _status(
         refundable=refundable,
         payments=tuple(payments),
         height=found.as_of.height,
+        authorized=sum((each.amount for each in still_open), zero),
+        authorizations=still_open,
     )
 
 

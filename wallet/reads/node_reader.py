@@ -99,11 +99,26 @@ class Balance:
     """How much more the rolling limit allows the account to send, by asset. The node reports this
     without proof.
     """
+    pending: int = 0
+    """The number of the account's payments that are held, authorized or awaiting a counterparty."""
+    reserved: Mapping[str, Decimal] = field(default_factory=dict)
+    """The funds that those payments reserve, by asset. They are not part of `amounts`.
+
+    A node reports this without proof, and possibly as of a slightly later block. It omits payments
+    that were held before protocol level 4.
+    """
 
     __repr__ = readable
 
+    @property
+    def available(self) -> Mapping[str, Decimal]:
+        """The funds that the account can spend now, by asset. Another name for `amounts`."""
+        return self.amounts
+
     def __str__(self) -> str:
         held = ", ".join(f"{amount} {asset}" for asset, amount in self.amounts.items())
+        if reserved := ", ".join(f"{amount} {asset}" for asset, amount in self.reserved.items()):
+            held = f"{held or 'nothing'} (and {reserved} reserved)"
         return f"account {self.account.hex()} holds {held or 'nothing'}, as of block {self.height}"
 
 
@@ -228,6 +243,7 @@ class Reader:
                 threshold=record.threshold,
                 keys=record.keys,
                 headroom_minor={each.asset: each.headroom_minor for each in said.headroom},
+                pending=record.began - record.ended,
             )
 
         if not confirmed:

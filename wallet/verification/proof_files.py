@@ -7,7 +7,8 @@ from decimal import Decimal
 
 from tallystick.network.proofs import json_format, verifier
 from tallystick.network.proofs.non_inclusion import Absence
-from tallystick.network.proofs.payment_details import Account
+from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.payment_details import Account, legs_in
 from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
@@ -15,8 +16,8 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, verdict_of
 from tallystick.wallet.errors import BadProof
 
 
@@ -106,17 +107,21 @@ def matched_to_request(
         return verdict
 
     def check() -> str:
-        payment = verdict.payment
-        if payment is None or not verdict:
+        raw = receipt.transaction
+        signed = decode(raw) if later_kind(raw) is None else None
+        legs = () if signed is None else legs_in(signed, {}, moved_in(receipt.outcome))
+        if signed is None or not legs or not verdict:
             raise Refused(RejectReason.BAD_PROOF, "the receipt does not prove a settled payment")
-        names_it = named_by(decode(receipt.transaction)) == asked.commitment
-        expect(names_it, "the payment does not refer to this request")
-        expect(payment.payee == asked.payee, "the payment went to another account")
-        expect(payment.asset == asked.asset, f"the payment is not in {asked.asset}")
-        is_exact = asked.amount_minor in (0, payment.amount_minor)
-        expect(is_exact, f"{payment.amount} {payment.asset} is not the requested amount")
-        is_in_time = receipt.block.header.time_ms <= asked.until_ms
-        expect(is_in_time, "the payment settled after the request expired")
+        expect(named_by(signed) == asked.commitment, "the payment does not refer to this request")
+        received = {leg.asset: leg.amount_minor for leg in legs if leg.payee == asked.payee}
+        expect(bool(received), "the payment went to another account")
+        expect(asked.asset in received, f"the payment is not in {asked.asset}")
+        found = verdict_of(asked, signed, received[asked.asset], receipt.block.header.time_ms)
+        expect(found is not RequestVerdict.WRONG_SPLIT, "the payment does not pay every share")
+        paid = f"{verdict.amount} {asked.asset}" if verdict.payment else "the payee's leg"
+        is_exact = found not in (RequestVerdict.TOO_LITTLE, RequestVerdict.TOO_MUCH)
+        expect(is_exact, f"{paid} is not the requested amount")
+        expect(bool(found), "the payment settled after the request expired")
         return f"the payment satisfies the request for {asked.reference}"
 
     checks = verdict.checks + run([("request", check)])

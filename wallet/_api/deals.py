@@ -1,0 +1,271 @@
+"""`Wallet` methods for deals: delivery versus payment and payment versus payment.
+
+    deal = Deal("trade-42", [(a, b, "1000", "BOND27"), (b, a, "998500.00", "USD")], settle_by)
+    await wallet.commit(deal)  # each side calls this; both legs settle or neither
+
+A side's attempts have a numbered sequence of ids, derived from the deal's name and payers. The next
+id is used only after the previous attempt has provably ended without settling. The ledger also
+refuses a second settlement under one name until the deal's deadline.
+"""
+
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
+from tallystick.wallet.core import instruction_builder as build
+from tallystick.wallet.core.advice import advice_for
+from tallystick.wallet.core.deal import Deal, attempt_id, deal_of, wire_legs
+from tallystick.wallet.core.deal_status import (
+    DealStatus,
+    PendingDeal,
+    differences_from,
+    is_withdrawn,
+    status_of,
+)
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.outcomes import (
+    Expired,
+    Interim,
+    Outcome,
+    ReceiptOutcome,
+    Rejected,
+    Settled,
+    before,
+    instruction_in,
+)
+from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, Unreachable
+from tallystick.wallet.payment_requests.request_payer import (
+    HISTORY_UNAVAILABLE_HINT,
+    ended_before,
+)
+from tallystick.wallet.submission.used_ids import NoOutcome
+
+
+class DealsMixin(InstructionsMixin):
+    """The `Wallet` methods for deals."""
+
+    async def commit(
+        self, deal: Deal | str, *, again: bool = False, timeout_s: float | None = None
+    ) -> Outcome:
+        """Commit this account to a deal. Requires protocol level 5.
+
+        The first side to commit has its legs reserved. When the other side commits the same terms,
+        all legs settle in one block. Every party can see all legs.
+
+        The deal's name is the idempotency key. Repeating the call, from any machine and at any
+        time, returns the state of the earlier commitment. If that was rejected, for example for
+        insufficient funds, the call makes a new attempt.
+
+        Args:
+            deal: The terms, or their text. Check them first if the counterparty wrote them.
+            again: Commit even though the same terms were cancelled earlier. Without it, the call
+                returns that cancellation, so that a late retry cannot undo it.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is ordered or has provably expired.
+
+        Returns:
+            `Settled` if all legs have settled. `Interim` if the counterparty has yet to commit;
+            pass it to `wait_for_outcome`. Otherwise `Rejected` or `Expired`. After TERMS_DIFFER,
+            `deal_status` lists the differences.
+
+        Raises:
+            NotSent: The terms are invalid or past their deadline, this account has committed or
+                settled other terms under this name, or the network is below protocol level 5.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The deal may still settle. Repeat the call.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
+        terms = await self._deal_from(deal)
+        # The validity period starts before the lookup; see `submission.used_ids`.
+        now_ms = self._time_ms()
+        first, last = await self._attempts(terms, timeout_s)
+        for number in range(first, ATTEMPTS_MAX + 1):
+            if last is not None and self._is_conclusive(terms, last, again, now_ms):
+                return before(last)
+            if number == ATTEMPTS_MAX:
+                break
+            if terms.settle_by_ms <= now_ms:
+                detail = "the deal's deadline has passed; agree on a new one with the counterparty"
+                raise NotSent(RejectReason.SETTLE_BY_PASSED, detail)
+            outcome = await self._commit_once(terms, number, now_ms, timeout_s)
+            if not (isinstance(outcome, Rejected | Expired) and ended_before(outcome)):
+                return outcome
+            last = outcome
+        detail = f"{ATTEMPTS_MAX} attempts to commit this deal have failed; give it a new name"
+        raise NotSent(RejectReason.BAD_FIELD, detail)
+
+    async def cancel_deal(self, deal: Deal | str, *, timeout_s: float | None = None) -> Outcome:
+        """Withdraw this account's commitment to a deal, and free its reserved legs.
+
+        This is possible until the counterparty commits. Repeating the call is harmless.
+
+        Args:
+            deal: The terms, or their text. Only the name and the two payers must match.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            your side was withdrawn. `Rejected` with NOT_PENDING means that it was no longer
+            pending: check `deal_status`, because the deal may have settled.
+
+        Raises:
+            NotSent: The terms are invalid. Nothing was sent.
+            NotFound: This account has not committed to the deal.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The cancellation may still take effect. Repeat the call.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
+        _, last = await self._attempts(await self._deal_from(deal), timeout_s)
+        signed = None if last is None else instruction_in(last)
+        if last is None or signed is None:
+            raise NotFound(
+                "This account has not committed to the deal.",
+                hint="If a commitment is still in flight, wait for its outcome and cancel again.",
+            )
+        pending = build.pending_key_of(signed, last.reference.digest)
+        return await self._resolve_pending(pending, ResolveAction.CANCEL, None, timeout_s)
+
+    async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
+        """Return the state of a deal, and how its terms differ from the committed ones.
+
+        Both sides are verified against their receipts. The wallet trusts the books service to
+        report that the counterparty has committed.
+
+        Args:
+            deal: The terms, or their text.
+            timeout_s: How long to retry each lookup, in seconds.
+
+        Returns:
+            The status. It is true in an `if` only if these terms have settled.
+
+        Raises:
+            NotSent: The terms are invalid, or this account does not pay in the deal.
+            BadFile: `network.json` lists no books service, and this account is not committed.
+            Denied: The token is invalid or may not read this account.
+            Unreachable: Too few servers responded, or none has the account's history.
+        """
+        terms = await self._deal_from(deal)
+        _, own = await self._attempts(terms, timeout_s, complete=True)
+        if isinstance(own, Settled | Interim):
+            # An interim receipt does not show how late it is, so only the ledger reports expiry.
+            return status_of(terms, own, None, 0, self.terms)
+        found = await self._pending_instructions(terms.name_hash)
+        sides = {
+            signed.account: outcome
+            for outcome, signed in found.instructions
+            if {signed.account, signed.counterparty} == set(terms.payers)
+        }
+        # Another process may have committed since the first lookup.
+        _, own = await self._attempts(terms, timeout_s, complete=True)
+        own = sides.pop(self.account, own)
+        return status_of(terms, own, next(iter(sides.values()), None), found.time_ms, self.terms)
+
+    async def pending_deals(self, *, awaiting_me: bool = False) -> list[PendingDeal]:
+        """List the deals that involve the wallet's account and to which only one side has
+        committed.
+
+        Each is verified against its receipt. Any account can propose a deal to you, so compare the
+        terms with your own records before you commit.
+
+        Args:
+            awaiting_me: List only the deals to which this account has yet to commit.
+
+        Returns:
+            The deals, oldest first.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or may not read this account.
+            Untrusted: A response failed verification.
+            Unreachable: The books service or the nodes did not respond.
+        """
+        self._check_open()
+        return [
+            PendingDeal(deal_of(signed, self.terms), signed.account, AccountId(other), outcome)
+            for outcome, signed in (await self._pending_instructions()).instructions
+            if (other := signed.counterparty) and (other == self.account or not awaiting_me)
+        ]
+
+    async def _deal_from(self, given: Deal | str) -> Deal:
+        """Parse a deal and check that this account can commit to it on this network."""
+        deal = given if isinstance(given, Deal) else Deal.read(given)
+        if self.account not in deal.payers:
+            payers = " and ".join(each.hex() for each in deal.payers)
+            detail = f"account {self.account.hex()} does not pay in this deal; {payers} do"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        await self._require_instructions("A deal")
+        for asset in {leg.asset for leg in deal.legs}:
+            await self._know(asset)
+        wire_legs(deal, self.terms)
+        return deal
+
+    async def _attempts(
+        self, deal: Deal, timeout_s: float | None, complete: bool = False
+    ) -> tuple[int, ReceiptOutcome | None]:
+        """Return how often this account has tried to commit a deal, and the last outcome.
+
+        With `complete`, raise `Unreachable` if no server can rule out a further attempt.
+        """
+        last: ReceiptOutcome | None = None
+        for number in range(ATTEMPTS_MAX):
+            id_ = attempt_id(deal, number)
+            found = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
+            if isinstance(found, NoOutcome):
+                if complete and not found.ever:
+                    message = "No reachable server can tell whether this deal was committed"
+                    raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
+                return number, last
+            # The responding node may not have seen the final outcome yet.
+            last = await self._latest(found.reference) if isinstance(found, Interim) else found
+            if isinstance(last, Settled | Interim):
+                return number + 1, last
+        return ATTEMPTS_MAX, last
+
+    def _is_conclusive(self, deal: Deal, last: ReceiptOutcome, again: bool, now_ms: int) -> bool:
+        """Return whether an earlier attempt is the result of committing `deal` now.
+
+        Raises `NotSent` if that attempt is pending or has settled with other terms.
+        """
+        differences = differences_from(deal, last, self.terms)
+        if isinstance(last, Settled):
+            signed = instruction_in(last)
+            if signed is not None and signed.legs == wire_legs(deal, self.terms):
+                return True
+            reason, state = RejectReason.DEAL_SETTLED, "has already settled"
+        elif isinstance(last, Interim):
+            if not differences:
+                return True
+            reason, state = RejectReason.ALREADY_COMMITTED, "is already committed"
+        else:
+            is_over = deal.settle_by_ms <= now_ms or (is_withdrawn(last) and not again)
+            return is_over and not differences
+        detail = (
+            f"a deal with this name {state} with other terms (theirs): {'; '.join(differences)}"
+        )
+        raise NotSent(reason, detail, hint=advice_for(reason, None))
+
+    async def _commit_once(
+        self, deal: Deal, number: int, now_ms: int, timeout_s: float | None
+    ) -> Outcome:
+        draft = build.instruction(
+            self.terms,
+            wire_legs(deal, self.terms),
+            account=self.account,
+            id=attempt_id(deal, number),
+            now_ms=now_ms,
+            settle_by_ms=deal.settle_by_ms,
+            request=deal.name_hash,
+        )
+        try:
+            outcome = await self.send_once(draft, timeout_s, "ordered")
+        except Held as held:
+            outcome = held.outcome
+        if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
+            message = "Another process has committed other terms for this deal at the same time."
+            raise OutcomeUnknown(message, outcome.reference, hint="Check the deal's status.")
+        if isinstance(outcome, Interim):
+            self._is_conclusive(deal, outcome, False, now_ms)
+        return outcome

@@ -1,0 +1,288 @@
+"""`Wallet` methods for split payments and redemptions, and the steps that all instructions share.
+
+    await wallet.pay_split({seller: "90.00", platform: "10.00"}, "USD", id="order-7")
+
+`core.instruction_builder` builds the transactions. They require protocol level 5.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from decimal import Decimal
+from typing import Final
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg, all_parties
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.wallet._api.governance import GovernanceMixin
+from tallystick.wallet.argument_checks import id_from, milliseconds
+from tallystick.wallet.core import instruction_builder as build
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.instruction_builder import PendingKey, Split
+from tallystick.wallet.core.outcomes import (
+    Interim,
+    Outcome,
+    Proven,
+    ReceiptOutcome,
+    Reference,
+    Rejected,
+    instruction_in,
+)
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import (
+    Archived,
+    Denied,
+    NotFound,
+    NotSent,
+    OutcomeUnknown,
+    Unreachable,
+)
+from tallystick.wallet.history.pending_instructions import PendingInstructions
+from tallystick.wallet.submission.retry import Wait
+from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
+from tallystick.wallet.transport.responses import StatusAnswer, read_json
+
+ATTEMPTS_MAX: Final = 1_000
+"""Maximum attempts to commit one deal or to end one instruction. Each looks up the earlier ones."""
+LOOKUPS_MAX: Final = 16
+"""Maximum number of receipts to fetch concurrently."""
+
+
+class InstructionsMixin(GovernanceMixin):
+    """The `Wallet` methods for splits and redemptions, and the steps that instructions share."""
+
+    _has_instructions = False
+    """Whether a node has reported a protocol level that supports instructions."""
+
+    async def pay_split(
+        self,
+        split: Split,
+        asset: str,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        review_until: datetime | timedelta | None = None,
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Pay up to 16 accounts at once. All of them are paid, or none. Requires protocol level 5.
+
+        Each payee sees its share as an ordinary incoming payment. The receipt shows every share to
+        every payee. The payer's limits apply to the total.
+
+        Args:
+            split: The amount for each payee's account.
+            asset: The asset code.
+            id: The idempotency key, as in `pay`. The order of the shares does not matter in a
+                retry. Random by default.
+            review_until: Allow a hold for manual review until this time, as in `pay`.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or `Interim` if the payment is held for review. The
+            outcome's `legs` lists the shares.
+
+        Raises:
+            NotSent: An argument is invalid, or the network is below protocol level 5.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
+        await self._require_instructions("A split payment")
+        return await self._pay_shares(split, asset, id, review_until, timeout_s=timeout_s)
+
+    async def redeem(
+        self,
+        amount: str | Decimal,
+        asset: str,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Destroy units that the wallet's account holds, which reduces the asset's supply. The
+        account must be the asset's issuer. Requires protocol level 5.
+
+        Args:
+            amount: The amount, as a string such as "12.50" or a `Decimal`.
+            asset: The asset code.
+            id: The idempotency key, as in `pay`. Random by default.
+            timeout_s: The maximum time to wait, in seconds. By default the call waits until the
+                transaction is final or has provably expired.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`.
+
+        Raises:
+            NotSent: An argument is invalid, or the network is below protocol level 5.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
+        await self._require_instructions("A redemption")
+        await self._know(asset)
+        draft = build.redeem(
+            self.terms,
+            account=self.account,
+            amount=amount,
+            asset=asset,
+            id=id_from(id),
+            now_ms=self._time_ms(),
+        )
+        return await self._sign_and_send(draft, id is not None, "final", timeout_s)
+
+    async def _pay_shares(
+        self,
+        split: Split,
+        asset: str,
+        id_: PaymentId | str | None,
+        review_until: datetime | timedelta | None,
+        *,
+        timeout_s: float | None,
+        valid_for_s: int | None = None,
+        payload_root: bytes = ZERO,
+        wait: Wait = "final",
+        keep: Callable[[Signed], None] | None = None,
+    ) -> Outcome:
+        """Send an instruction in which the wallet's account pays every leg."""
+        await self._know(asset)
+        shares, now_ms = build.shares_of(self.terms, split, asset), self._time_ms()
+        draft = build.instruction(
+            self.terms,
+            [Leg(self.account, each.account, asset, each.amount_minor) for each in shares],
+            account=self.account,
+            id=id_from(id_),
+            now_ms=now_ms,
+            valid_for_ms=milliseconds(valid_for_s),
+            settle_by_ms=0 if review_until is None else build.deadline_ms(review_until, now_ms),
+            options=0 if review_until is None else InstructionOption.MAY_HOLD,
+            payload_root=payload_root,
+        )
+        return await self._send_instruction(draft, id_ is not None, timeout_s, wait, keep)
+
+    async def _send_instruction(
+        self,
+        draft: Instruction,
+        named: bool,
+        timeout_s: float | None,
+        wait: Wait = "final",
+        keep: Callable[[Signed], None] | None = None,
+    ) -> Outcome:
+        """Send an instruction and return its first outcome. For a repeated instruction, return the
+        latest outcome of the original, even if that is not final.
+        """
+        wanted: Wait = "ordered" if wait == "final" else wait
+        try:
+            return await self._sign_and_send(draft, named, wanted, timeout_s, keep)
+        except Held as held:
+            return held.outcome
+        except OutcomeUnknown as unknown:
+            return await self._waiting_instead(unknown, draft)
+
+    async def _resolve_pending(
+        self,
+        pending: PendingKey,
+        action: ResolveAction,
+        id_: PaymentId | str | None,
+        timeout_s: float | None,
+        amount_minor: int | None = None,
+    ) -> Outcome:
+        """End a pending instruction, and return the outcome of the transaction that does so.
+
+        Without `id_`, the id is derived from the arguments, so a repeated call returns the first
+        result. Only a declined attempt is followed by a new one: other rejections are permanent.
+        """
+        amount_minor = amount_minor or pending.amount_minor
+        for attempt in range(ATTEMPTS_MAX):
+            derived = build.resolve_id(pending, action, amount_minor, attempt)
+            draft = build.resolve(
+                self.terms,
+                pending,
+                action,
+                account=self.account,
+                id=derived if id_ is None else id_from(id_),
+                now_ms=self._time_ms(),
+                amount_minor=amount_minor,
+            )
+            outcome = await self._sign_and_send(draft, True, "final", timeout_s)
+            if id_ is not None or not _was_declined_before(outcome):
+                return outcome
+        raise NotSent(RejectReason.DECLINED, f"{ATTEMPTS_MAX} attempts were declined; pass an id")
+
+    async def _latest(self, reference: Reference) -> ReceiptOutcome:
+        """Return the latest verified outcome of an instruction.
+
+        An instruction can be pending for longer than the nodes keep its block. Its receipt then
+        comes from the books service.
+        """
+        account, id_, digest = reference.account, reference.id, reference.digest or None
+        try:
+            found = await self.reader.resolve(account, id_, digest)
+            if isinstance(found, Proven):
+                return found
+        except Archived:
+            if not self.books.known:
+                raise
+        stored = await self.books.outcome(account, id_, 0) if self.books.known else None
+        if stored is None or digest not in (None, stored.reference.digest):
+            raise NotFound("No server has a receipt for this payment.")
+        return stored
+
+    async def _pending_instructions(self, request: bytes | None = None) -> PendingInstructions:
+        """Return the authorizations and deals that involve the wallet's account and are pending.
+
+        The books service lists them, and their receipts prove everything else. With `request`,
+        return only those that carry this commitment or name.
+        """
+        listed, time_ms = await self.books.pending(self.account, request)
+        found: list[tuple[Interim, Instruction]] = []
+        for begin in range(0, len(listed), LOOKUPS_MAX):
+            references = (
+                Reference(AccountId(payer), PaymentId(id_), TxDigest(digest), BodyId(b""))
+                for payer, id_, digest in listed[begin : begin + LOOKUPS_MAX]
+            )
+            for outcome in await asyncio.gather(*map(self._latest, references)):
+                signed = instruction_in(outcome)
+                if not isinstance(outcome, Interim) or signed is None:
+                    continue
+                if self.account in all_parties(signed) and request in (None, signed.request):
+                    found.append((outcome, signed))
+        now_ms = self.checker.time_ms
+        in_time = (each for each in found if each[1].settle_by_ms >= max(now_ms, time_ms))
+        return PendingInstructions(tuple(in_time), time_ms)
+
+    async def _require_instructions(self, what: str) -> None:
+        """Raise `NotSent` if every responding node reports a protocol level below 5.
+
+        One node's word for a sufficient level is enough, because validators check it again.
+        """
+        self._check_open()
+        levels: list[int] = []
+
+        def read(_: Endpoint, answer: HttpAnswer) -> None:
+            levels.append(read_json(answer, StatusAnswer).level)
+            if levels[-1] < build.LEVEL:
+                raise NotFound("another node may already have reached the level")
+
+        if self._has_instructions:
+            return
+        with suppress(NotFound, Denied, Unreachable):
+            await self.reader.first("/v1/status", read)
+            self._has_instructions = True
+        if levels and not self._has_instructions:
+            detail = (
+                f"{what} requires protocol level {build.LEVEL}, but the network is at level "
+                f"{max(levels)}. Nothing was signed."
+            )
+            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
+
+
+def _was_declined_before(outcome: Outcome) -> bool:
+    return (
+        isinstance(outcome, Rejected)
+        and outcome.rejected_before
+        and outcome.reason is RejectReason.DECLINED
+    )

@@ -1,0 +1,260 @@
+"""The `tallystick deal` commands, for delivery versus payment and payment versus payment."""
+
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from tallystick.common.atomic_files import write_output
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.cli.instruction_output import leg_document, leg_text
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import TIMEOUT_S, Force, Holder, Json, Payer, Timeout
+from tallystick.wallet.cli.outcome_output import outcome_document
+from tallystick.wallet.cli.output import (
+    DONE,
+    NO,
+    NOT_FINAL,
+    USAGE,
+    escape_controls,
+    is_interactive,
+    moment,
+    reporting_errors,
+    show_json,
+)
+from tallystick.wallet.cli.payment_requests import text_of
+from tallystick.wallet.cli.submission import send
+from tallystick.wallet.errors import NotSent, WalletError
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.deal import Deal, LegTerms
+    from tallystick.wallet.core.deal_status import DealStatus, PendingDeal
+    from tallystick.wallet.core.outcomes import Outcome
+    from tallystick.wallet.core.tx_builder import Terms
+
+app = typer.Typer(no_args_is_help=True, help="Exchange assets so that all legs settle or none.")
+
+EXIT_CODES: Final = {"settled": DONE, "cancelled": NO, "expired": NO}
+
+DealText = Annotated[str, typer.Argument(metavar="DEAL", help="The terms, as text or a file.")]
+
+
+@app.command()
+def new(
+    name: Annotated[str, typer.Argument(help="Reference that both sides use, such as a trade id.")],
+    leg: Annotated[
+        list[str],
+        typer.Option(
+            metavar='"PAYER PAYEE AMOUNT ASSET"',
+            help="One leg, with accounts as 40 hex digits. Repeat for each leg.",
+        ),
+    ],
+    settle_by: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME",
+            help="Deadline with its time zone, such as 2027-01-04T16:00Z or 2027-01-04T17:00+01:00.",
+        ),
+    ],
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", help="Save the terms to this file.")
+    ] = None,
+    force: Force = False,
+    json: Json = False,
+) -> None:
+    """Write the terms of a deal as a text for both sides. Nothing is signed or sent."""
+    from tallystick.wallet.core.deal import Deal
+
+    with reporting_errors(json):
+        deal = Deal(name, [_parse_leg(each) for each in leg], _parse_time(settle_by))
+        if out is not None:
+            write_output(out, f"{deal}\n".encode(), replace=force)
+        if json:
+            show_json(_document(deal))
+        else:
+            typer.echo(str(deal))
+
+
+@app.command()
+def show(deal: DealText, json: Json = False) -> None:
+    """Show the terms of a deal, without contacting the network."""
+    with reporting_errors(json):
+        terms = _read(deal)
+        if json:
+            show_json(_document(terms))
+        else:
+            typer.echo(_describe(terms))
+
+
+@app.command()
+def compare(
+    ours: Annotated[str, typer.Argument(help="Your terms, as text or a file.")],
+    theirs: Annotated[str, typer.Argument(help="The counterparty's terms, as text or a file.")],
+    json: Json = False,
+) -> None:
+    """Show why two sets of terms do not match. Exits with 1 if they differ."""
+    with reporting_errors(json):
+        differences = _read(ours).differences(_read(theirs))
+        if json:
+            show_json({"match": not differences, "differences": differences})
+        else:
+            typer.echo("\n".join(map(escape_controls, differences)) or "the terms match")
+    raise typer.Exit(NO if differences else DONE)
+
+
+@app.command()
+@grouped
+def commit(
+    deal: DealText,
+    again: Annotated[
+        bool, typer.Option("--again", help="Commit although these terms were cancelled earlier.")
+    ] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Commit without confirming the terms.")
+    ] = False,
+    *,
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Commit your side of a deal. It settles when both sides have committed the same terms.
+
+    Rerunning the command does not commit twice. The exit codes are the same as for `pay`: 3 means
+    that your legs are reserved and the counterparty has yet to commit.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        terms = _read(deal)
+        if not (json or yes or who.approvals) and is_interactive():
+            typer.echo(_describe(terms), err=True)
+            if not typer.confirm(f"Commit as {wallet.account.hex()}?", err=True):
+                typer.echo("Nothing was signed or sent.", err=True)
+                raise typer.Exit(USAGE)
+        outcome = await wallet.commit(terms, again=again, timeout_s=timeout)
+        if getattr(outcome, "reason", None) is RejectReason.TERMS_DIFFER:
+            with suppress(WalletError):  # The outcome's own advice names `deal status`.
+                for each in (await wallet.deal_status(terms, timeout_s=timeout)).differences:
+                    typer.echo(f"differs: {escape_controls(each)}", err=True)
+        return outcome
+
+    send(who, call, json)
+
+
+@app.command()
+@grouped
+def cancel(deal: DealText, *, who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
+    """Withdraw your side of a deal before the counterparty commits."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.cancel_deal(_read(deal), timeout_s=timeout)
+
+    send(who, call, json)
+
+
+@app.command()
+@grouped
+def status(
+    deal: DealText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
+) -> None:
+    """Show the state of a deal, and how your terms differ from the committed ones.
+
+    \b
+    Exit codes:
+      0 settled
+      1 cancelled or expired
+      3 open, awaiting one side, or mismatched
+    """
+
+    async def call(wallet: "Wallet") -> "tuple[DealStatus, Terms]":
+        return await wallet.deal_status(_read(deal), timeout_s=timeout), wallet.terms
+
+    with reporting_errors(json):
+        found, terms = holder.run(call, key=not holder.account)
+        if json:
+            own = None if found.outcome is None else outcome_document(found.outcome, terms)
+            show_json({"state": found.state, "differences": found.differences, "outcome": own})
+        else:
+            typer.secho(found.state.value, bold=True)
+            for each in found.differences:
+                typer.echo(escape_controls(each))
+            if found.outcome is not None:
+                typer.echo(f"your side: {found.outcome}")
+    raise typer.Exit(EXIT_CODES.get(found.state, NOT_FINAL))
+
+
+@app.command("list")
+@grouped
+def list_(
+    awaiting_me: Annotated[
+        bool, typer.Option("--awaiting-me", help="List only deals that you have yet to commit to.")
+    ] = False,
+    *,
+    holder: Holder,
+    json: Json = False,
+) -> None:
+    """List your deals to which only one side has committed, oldest first.
+
+    Each is verified against its receipt. Any account can propose a deal to you, so compare the
+    terms with your own records.
+    """
+
+    async def call(wallet: "Wallet") -> "list[PendingDeal]":
+        return await wallet.pending_deals(awaiting_me=awaiting_me)
+
+    with reporting_errors(json):
+        found = holder.run(call, key=not holder.account)
+        if json:
+            deals = [
+                _document(it.deal)
+                | {"committed": it.committed.hex(), "awaiting": it.awaiting.hex()}
+                for it in found
+            ]
+            show_json({"deals": deals})
+            return
+        if not found:
+            typer.echo("no pending deals")
+        for each in found:
+            typer.secho(f"awaiting {each.awaiting.hex()}", bold=True)
+            typer.echo(f"{_describe(each.deal)}\n{each.deal}")
+
+
+def _read(given: str) -> "Deal":
+    from tallystick.wallet.core.deal import Deal
+
+    return Deal.read(text_of(given))
+
+
+def _parse_leg(text: str) -> "LegTerms":
+    match text.split():
+        case [payer, payee, amount, asset]:
+            return payer, payee, amount, asset
+    detail = f'--leg must be "PAYER PAYEE AMOUNT ASSET", in quotes, not {text!r}'
+    raise NotSent(RejectReason.BAD_FIELD, detail)
+
+
+def _parse_time(text: str) -> datetime:
+    """Parse an ISO 8601 time. The zone is required, because the two sides may be in different
+    ones.
+    """
+    with suppress(ValueError):
+        if (found := datetime.fromisoformat(text.strip().upper())).tzinfo is not None:
+            return found
+    detail = f"--settle-by must be a time with its zone, such as 2027-01-04T16:00Z, not {text!r}"
+    raise NotSent(RejectReason.BAD_FIELD, detail)
+
+
+def _document(deal: "Deal") -> dict[str, Any]:
+    return {
+        "deal": str(deal),
+        "name": deal.name,
+        "settle_by_ms": deal.settle_by_ms,
+        "legs": [leg_document(leg) for leg in deal.legs],
+    }
+
+
+def _describe(deal: "Deal") -> str:
+    heading = f"deal {escape_controls(deal.name)}, to settle by {moment(deal.settle_by_ms)}"
+    return "\n".join((heading, *(f"  {leg_text(leg_document(leg))}" for leg in deal.legs)))

@@ -1,0 +1,80 @@
+"""JSON fields and text lines for instructions, their resolutions, and redemptions."""
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from tallystick.network.wire.transactions import Instruction, Redeem, Resolve
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet.cli.output import moment
+from tallystick.wallet.core.tx_builder import Terms
+
+if TYPE_CHECKING:
+    from tallystick.network.proofs.payment_details import Payment
+    from tallystick.wallet.core.deal import DealLeg
+
+
+def instruction_fields(
+    signed: Instruction | Resolve | Redeem, terms: Terms, moved_minor: int | None = None
+) -> dict[str, Any]:
+    """Return the details of a transaction as JSON fields.
+
+    `moved_minor` is the amount that an outcome moved, which for a capture is the payment's amount.
+    """
+    if not isinstance(signed, Instruction):
+        fields = {"amount": terms.text(signed.amount_minor, signed.asset), "asset": signed.asset}
+        if isinstance(signed, Redeem):
+            return {"type": "redemption"} | fields
+        action = ResolveAction(signed.action).name.lower()
+        return {"decides": action, "payment": signed.payment.hex()} | fields
+    legs = [
+        {
+            "payer": leg.debtor.hex(),
+            "payee": leg.creditor.hex(),
+            "amount": terms.text(leg.amount_minor, leg.asset),
+            "asset": leg.asset,
+        }
+        for leg in signed.legs
+    ]
+    document: dict[str, Any] = {"type": _type_of(signed), "settle_by_ms": signed.settle_by_ms}
+    if signed.is_authorization:
+        document |= {"capturer": signed.capturer.hex(), "authorized": legs[0]["amount"]}
+        if moved_minor is not None:
+            legs[0]["amount"] = terms.text(moved_minor, signed.legs[0].asset)
+    if len(legs) == 1:
+        document |= legs[0] | {"creditor": legs[0]["payee"]}
+    elif signed.counterparty is None and len(totals := signed.totals()) == 1:
+        ((asset, total_minor),) = totals.items()
+        total = terms.text(total_minor, asset)
+        document |= {"payer": signed.account.hex(), "amount": total, "asset": asset}
+    return document | {"legs": legs}
+
+
+def instruction_lines(document: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the lines that an outcome's text output adds for these transaction types."""
+    if document.get("type") == "redemption":
+        yield "This transaction redeems the amount, which reduces the asset's supply."
+    if "authorized" in document:
+        amount = f"{document['authorized']} {document['asset']}"
+        yield f"Authorized {amount} for capture by {document['capturer']}."
+    if len(legs := document.get("legs", ())) > 1:
+        yield from (f"leg {index}  {leg_text(leg)}" for index, leg in enumerate(legs))
+    if document.get("settle_by_ms") and document.get("outcome") == "interim":
+        yield f"The reserved funds return after {moment(document['settle_by_ms'])}."
+
+
+def leg_text(leg: Mapping[str, str]) -> str:
+    return f"{leg['amount']} {leg['asset']} from {leg['payer']} to {leg['payee']}"
+
+
+def leg_document(leg: "Payment | DealLeg") -> dict[str, str]:
+    """Convert one leg to a JSON object."""
+    parties = {"payer": leg.payer.hex(), "payee": leg.payee.hex()}
+    return parties | {"amount": f"{leg.amount:f}", "asset": leg.asset}
+
+
+def _type_of(signed: Instruction) -> str:
+    if signed.is_authorization:
+        return "authorization"
+    if signed.counterparty is not None:
+        return "deal"
+    return "split" if len(signed.legs) > 1 else "payment"

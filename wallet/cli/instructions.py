@@ -1,0 +1,188 @@
+"""The `split`, `authorize`, `capture`, `void`, `authorizations` and `redeem` commands."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
+from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs
+from tallystick.wallet.cli.payment_requests import ReviewDays, parse_split, text_of
+from tallystick.wallet.cli.submission import Sending, send
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.authorization import Authorization
+    from tallystick.wallet.core.outcomes import Outcome
+
+Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
+Which = Annotated[
+    str,
+    typer.Argument(
+        metavar="AUTHORIZATION",
+        help="Your payment request, or an authorization from `authorizations`, as text or a file.",
+    ),
+]
+DerivedId = Annotated[
+    str,
+    typer.Option("--id", help="Idempotency key. By default it is derived from the arguments."),
+]
+
+
+@grouped
+def split(
+    asset: Asset,
+    shares: Annotated[
+        list[str],
+        typer.Argument(metavar="ACCOUNT=AMOUNT...", help="Up to 16 payees and their amounts."),
+    ],
+    review_days: ReviewDays = None,
+    *,
+    sender: Sending,
+) -> None:
+    """Pay several accounts at once. All of them are paid, or none.
+
+    The exit codes are the same as for `pay`.
+
+    \b
+      tallystick split USD SELLER=90.00 PLATFORM=10.00 --id order-7 --as bank-a
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.pay_split(
+            parse_split(shares),
+            asset,
+            id=sender.id,
+            review_until=None if review_days is None else timedelta(days=review_days),
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(call)
+
+
+@grouped
+def authorize(
+    creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
+    amount: Amount,
+    asset: Asset,
+    days: Annotated[
+        int, typer.Option(min=1, max=30, help="Days until the authorization expires.")
+    ] = 7,
+    capturer: Annotated[
+        str,
+        typer.Option(metavar="ACCOUNT", help="Account that may capture. Defaults to the payee."),
+    ] = "",
+    *,
+    sender: Sending,
+) -> None:
+    """Reserve funds that the payee can capture later.
+
+    You cannot take an authorization back. The exit codes are the same as for `pay`, so a successful
+    authorization exits with 3: it is not final, and nothing has been paid yet.
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.authorize(
+            creditor,
+            amount,
+            asset,
+            until=timedelta(days=days),
+            capturer=capturer or None,
+            id=sender.id,
+            timeout_s=sender.timeout_s,
+        )
+
+    sender.send(call)
+
+
+@grouped
+def capture(
+    authorization: Which,
+    amount: Amount = "",
+    *,
+    id_: DerivedId = "",
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """Take all or part of an authorized amount.
+
+    Without AMOUNT, the whole authorization is captured. The rest returns to the payer. Rerunning
+    the command does not capture twice. The exit codes are the same as for `pay`.
+
+    \b
+      tallystick capture order-1001.txt 95.00 --as bank-b
+    """
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        text = text_of(authorization)
+        return await wallet.capture(text, amount or None, id=id_ or None, timeout_s=timeout)
+
+    send(who, call, json, id_)
+
+
+@grouped
+def void(
+    authorization: Which,
+    *,
+    id_: DerivedId = "",
+    who: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> None:
+    """End an authorization and return its funds to the payer."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.void(text_of(authorization), id=id_ or None, timeout_s=timeout)
+
+    send(who, call, json, id_)
+
+
+@grouped
+def authorizations(*, holder: Holder, json: Json = False) -> None:
+    """List the open authorizations of your account, oldest first.
+
+    Each is verified against its receipt.
+    """
+
+    async def call(wallet: "Wallet") -> "Sequence[Authorization]":
+        return await wallet.authorizations()
+
+    with reporting_errors(json):
+        found = [authorization_document(it) for it in holder.run(call, key=not holder.account)]
+        if json:
+            show_json({"authorizations": found})
+            return
+        if not found:
+            typer.echo("no open authorizations")
+        for each in found:
+            typer.secho(f"{each['amount']} {each['asset']}", bold=True)
+            shown = {name: each[name] for name in ("payer", "payee", "capturer", "authorization")}
+            show_pairs({"expires": moment(each["expires_ms"])} | shown)
+
+
+@grouped
+def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
+    """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
+
+    async def call(wallet: "Wallet") -> "Outcome":
+        return await wallet.redeem(amount, asset, id=sender.id, timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+def authorization_document(found: "Authorization") -> dict[str, Any]:
+    """Convert an open authorization to a JSON object."""
+    return {
+        "authorization": str(found),
+        "payer": found.payer.hex(),
+        "payee": found.payee.hex(),
+        "capturer": found.capturer.hex(),
+        "amount": str(found.amount),
+        "asset": found.asset,
+        "expires_ms": found.expires_ms,
+        "request": found.request.hex() or None,
+        "id": found.outcome.reference.id.hex(),
+    }

@@ -1,0 +1,55 @@
+"""What to do about an outcome that did not settle, given its reason and its transaction."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Redeem, Resolve, Transaction
+from tallystick.wallet.errors import HINTS
+
+_BY_REASON: Final[Mapping[RejectReason, str]] = {
+    RejectReason.AWAITING_CAPTURE: "The payee has not been paid yet. Do not pay again.",
+    RejectReason.AWAITING_COUNTERPARTY: "Send the deal's terms to the counterparty. You can cancel "
+    "your side until they commit.",
+    RejectReason.ALREADY_CAPTURED: "To collect more, request a new payment. To give money back, "
+    "refund the captured payment.",
+    RejectReason.CAPTURE_TOO_LARGE: "The authorization is still open. Capture at most its amount.",
+    RejectReason.AUTHORIZATION_EXPIRED: "The reserved funds return to the payer. Ask the payer to "
+    "authorize a new payment.",
+    RejectReason.VOIDED: "A voided authorization cannot be captured. Ask the payer to authorize a "
+    "new payment.",
+    RejectReason.NOT_CANCELLABLE: "Ask the payee to void the authorization, or wait until it "
+    "expires.",
+    RejectReason.NOT_PENDING: "The payment has already ended, or this account may not act on it. "
+    "Look up its outcome.",
+    RejectReason.TERMS_DIFFER: "Nothing was reserved. `tallystick deal status` and "
+    "`wallet.deal_status` list the differences. Commit the counterparty's terms, or ask them to "
+    "cancel theirs.",
+    RejectReason.ALREADY_COMMITTED: "To change the terms, cancel your side first.",
+    RejectReason.DEAL_SETTLED: "A deal settles only once. Give a new deal a new name.",
+    RejectReason.UNMATCHED: "Agree on a new deadline with the counterparty, and commit again.",
+}
+_DECLINED_CAPTURE: Final = (
+    "The authorization is still open, but the payer cannot pay or the payee cannot receive at "
+    "present. Contact your bank. You can capture again until the authorization expires."
+)
+_DECLINED_DEAL: Final = (
+    "No leg settled, because one of the accounts cannot pay or receive at present. The ledger does "
+    "not say which. Contact your bank and the counterparty, then commit again before the deadline."
+)
+_DECLINED_SPLIT: Final = (
+    "No leg settled, because the payer cannot pay or one of the payees cannot receive at present. "
+    "Contact your bank."
+)
+
+
+def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
+    """Return the advice for an outcome, or an empty string if the reason speaks for itself."""
+    if reason is RejectReason.DECLINED:
+        if isinstance(signed, Resolve):
+            return _DECLINED_CAPTURE
+        if isinstance(signed, Instruction) and len(signed.legs) > 1:
+            return _DECLINED_SPLIT if signed.counterparty is None else _DECLINED_DEAL
+    if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
+        return "Only the issuer can redeem. Pay the units to the issuer's account first."
+    return _BY_REASON.get(reason) or HINTS.get(reason, "")

@@ -1,0 +1,81 @@
+"""Authorizations: payments whose funds are reserved until the capturer takes or frees them."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Final
+
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction
+from tallystick.wallet.core.instruction_builder import PendingKey, pending_key_of
+from tallystick.wallet.core.outcomes import Interim, Outcome, instruction_in
+from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import NotSent
+
+AUTHORIZATION_TEXT: Final = ShortText(
+    Codec(PendingKey, bytes_max=128), "TALLYSTICK-AUTH", "an authorization"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Authorization:
+    """An open authorization, read from its verified receipt. The payee has not been paid yet.
+
+    Pass it to `Wallet.capture` or `Wallet.void`. Both also accept `str(authorization)`, a short
+    text that you can store with your order.
+
+    Attributes:
+        payer: The account whose funds are reserved.
+        payee: The account that a capture pays.
+        capturer: The only account that can capture or void the authorization.
+        amount: The reserved amount, which is the most that can be captured.
+        asset: The asset code.
+        expires_ms: The last time at which it can be captured, in Unix milliseconds.
+        request: The commitment of the payment request that it answers, or empty.
+        outcome: The verified interim outcome.
+    """
+
+    payer: AccountId
+    payee: AccountId
+    capturer: AccountId
+    amount: Decimal
+    asset: str
+    expires_ms: int
+    request: bytes
+    outcome: Interim
+
+    __repr__ = readable
+
+    def __str__(self) -> str:
+        return AUTHORIZATION_TEXT.write(pending_key_in(self.outcome))
+
+    @property
+    def expires(self) -> datetime:
+        """The last time at which the authorization can be captured, in UTC."""
+        return datetime.fromtimestamp(self.expires_ms / 1_000, UTC)
+
+
+def authorization_of(outcome: Interim, signed: Instruction, terms: Terms) -> Authorization:
+    """Describe the authorization `signed`, which is the transaction of `outcome`."""
+    (leg,) = signed.legs
+    amount = Decimal(terms.text(leg.amount_minor, leg.asset))
+    parties = leg.debtor, leg.creditor, signed.capturer
+    return Authorization(
+        *parties, amount, leg.asset, signed.settle_by_ms, named_by(signed), outcome
+    )
+
+
+def pending_key_in(outcome: Outcome) -> PendingKey:
+    """Return the fields that identify the authorization in an outcome's receipt.
+
+    Raises `NotSent` if the outcome does not belong to an authorization.
+    """
+    signed = instruction_in(outcome)
+    if signed is None or not signed.is_authorization:
+        raise NotSent(RejectReason.BAD_FIELD, "this payment is not an authorization")
+    return pending_key_of(signed, outcome.reference.digest)

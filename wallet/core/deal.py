@@ -1,0 +1,242 @@
+"""The terms of a deal, such as delivery versus payment, and their text form.
+
+Both sides commit the same terms, each on its own machine. Legs are sorted and amounts are compared
+by value, so two parties who write down the same deal independently get the same instruction.
+`wallet._api.deals` commits deals.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+from tallystick.network.card_numbers import refuse_card_numbers
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.payment_details import account_of, id_of, kind_of, minor_of
+from tallystick.network.wire import bounds
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.text_checks import plain
+from tallystick.network.wire.transactions import AssetCode, Bytes20, Instruction, Leg
+from tallystick.wallet.core.instruction_builder import check_leg_count, deadline_ms
+from tallystick.wallet.core.text_token import ShortText
+from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import own_errors
+
+_ATTEMPT: Final = Tag(b"tallystick/deal-attempt")
+_ASSET: Final = re.compile(f"[A-Z][A-Z0-9]{{2,{bounds.ASSET_CODE_LENGTH_MAX - 1}}}")
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_DECIMALS_MAX: Final = 6
+_TIME_MS_MAX: Final = 253_402_300_799_999
+"""The end of the year 9999, which is the latest time that a `datetime` can represent."""
+
+LegTerms: TypeAlias = tuple[AccountId | str, AccountId | str, Decimal | str, str]
+"""A leg as (payer, payee, amount, asset)."""
+
+
+class DealLeg(NamedTuple):
+    """One movement of money or securities within a deal."""
+
+    payer: AccountId
+    payee: AccountId
+    amount: Decimal
+    asset: str
+
+    def __str__(self) -> str:
+        return f"{self.amount:f} {self.asset} from {self.payer.hex()} to {self.payee.hex()}"
+
+
+class _Encoded(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    form: Literal[1]
+    name: str
+    legs: tuple[tuple[Bytes20, Bytes20, str, AssetCode], ...]
+    settle_by_ms: Annotated[int, Meta(ge=0, le=_TIME_MS_MAX)]
+
+
+_TEXT: Final = ShortText(Codec(_Encoded, bytes_max=2_304), "TALLYSTICK-DEAL", "a deal")
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class Deal:
+    """The terms of an exchange between two paying accounts. All legs settle, or none.
+
+    `str(deal)` returns the text to send to the counterparty, and `Deal.read` parses it. The text is
+    not signed and obliges nobody: each side checks the terms and then calls `Wallet.commit`.
+
+    Attributes:
+        name: The deal's reference. It is the idempotency key for deals between the two payers.
+        legs: The legs, sorted by payer, payee and asset.
+        settle_by_ms: The deadline, in Unix milliseconds.
+    """
+
+    name: str
+    legs: tuple[DealLeg, ...]
+    settle_by_ms: int
+
+    __repr__ = readable
+
+    @own_errors
+    def __init__(self, name: str, legs: Iterable[LegTerms], settle_by: datetime) -> None:
+        """Validate the terms of a deal. Nothing is sent.
+
+        Args:
+            name: A reference that both sides use, such as a trade id. The ledger stores only its
+                hash, as it does for a payment id.
+            legs: 2 to 16 tuples of (payer, payee, amount, asset), in any order. Exactly two
+                accounts pay. Other accounts can receive, for example a fee.
+            settle_by: The time by which both sides must have committed. It can be up to 30 days
+                after the first commitment. A naive `datetime` is in the local time zone.
+
+        Raises:
+            NotSent: The terms are invalid.
+        """
+        if not isinstance(name, str):
+            raise _invalid(f"a deal's name must be text, not {kind_of(name)}")
+        id_of(name)
+        refuse_card_numbers([name], "a deal's name")
+        if not isinstance(settle_by, datetime):
+            raise _invalid(
+                f"settle_by must be a datetime, not {kind_of(settle_by)}, because both sides must "
+                "commit to the same deadline"
+            )
+        object.__setattr__(self, "name", plain(name))
+        object.__setattr__(self, "legs", _sorted_legs(legs))
+        object.__setattr__(self, "settle_by_ms", min(deadline_ms(settle_by, 0), _TIME_MS_MAX))
+
+    def __str__(self) -> str:
+        legs = tuple((leg.payer, leg.payee, f"{leg.amount:f}", leg.asset) for leg in self.legs)
+        return _TEXT.write(_Encoded(1, self.name, legs, self.settle_by_ms))
+
+    @staticmethod
+    @own_errors
+    def read(text: str) -> "Deal":
+        """Parse the terms of a deal.
+
+        Args:
+            text: The deal's text, or an email or file that contains it.
+
+        Returns:
+            The deal.
+
+        Raises:
+            NotSent: The text is not a deal, or is incomplete or mistyped.
+        """
+        if not isinstance(text, str):
+            raise _invalid(f"expected a Deal or its text, not {kind_of(text)}")
+        found = _TEXT.read(text)
+        return Deal(found.name, found.legs, _time_of(found.settle_by_ms))
+
+    @property
+    def settle_by(self) -> datetime:
+        """The deadline, in UTC."""
+        return _time_of(self.settle_by_ms)
+
+    @property
+    def payers(self) -> tuple[AccountId, ...]:
+        """The two accounts that must commit, in ascending order."""
+        return tuple(sorted({leg.payer for leg in self.legs}))
+
+    @property
+    def name_hash(self) -> bytes:
+        """The 32 bytes that stand for the name on the ledger."""
+        return id_of(self.name)
+
+    def differences(self, theirs: "Deal") -> tuple[str, ...]:
+        """Explain why these terms do not match the counterparty's.
+
+        Args:
+            theirs: The counterparty's terms.
+
+        Returns:
+            One message for each difference. It is empty if the terms match.
+        """
+        found = list(_leg_differences(self.legs, theirs.legs))
+        if self.name_hash != theirs.name_hash:
+            found.insert(0, f"the name is {self.name!r} in ours and {theirs.name!r} in theirs")
+        if self.settle_by_ms != theirs.settle_by_ms:
+            one, other = (each.settle_by.isoformat(" ", "milliseconds") for each in (self, theirs))
+            found.append(f"the deadline is {one} in ours and {other} in theirs")
+        return tuple(found)
+
+
+def attempt_id(deal: Deal, number: int) -> PaymentId:
+    """Derive the id of an attempt to commit a deal.
+
+    It depends only on the name and the payers, so a retry finds an earlier commitment even if the
+    caller has computed a new deadline in the meantime.
+    """
+    return PaymentId(_ATTEMPT.hash(msgspec.msgpack.encode((deal.name_hash, deal.payers, number))))
+
+
+def wire_legs(deal: Deal, terms: Terms) -> tuple[Leg, ...]:
+    """Return a deal's legs in minor units. Raises `NotSent` for an unknown asset or a fraction of a
+    minor unit.
+    """
+    return tuple(
+        Leg(leg.payer, leg.payee, leg.asset, terms.minor(leg.amount, leg.asset))
+        for leg in deal.legs
+    )
+
+
+def deal_of(side: Instruction, terms: Terms) -> Deal:
+    """Return the terms that one side has signed. The name is its hash, in hex."""
+    legs = [
+        (leg.debtor, leg.creditor, terms.text(leg.amount_minor, leg.asset), leg.asset)
+        for leg in side.legs
+    ]
+    return Deal(side.request.hex(), legs, _time_of(side.settle_by_ms))
+
+
+def _sorted_legs(given: Iterable[LegTerms]) -> tuple[DealLeg, ...]:
+    legs = sorted(map(_leg, given), key=lambda leg: (leg.payer, leg.payee, leg.asset))
+    check_leg_count(len(legs))
+    if (payers := len({leg.payer for leg in legs})) != 2:
+        raise _invalid(f"exactly two accounts must pay in a deal, not {payers}")
+    if len({(leg.payee, leg.asset) for leg in legs}) < len(legs):
+        raise _invalid("an account receives the same asset in two legs; combine those legs")
+    return tuple(legs)
+
+
+def _leg(given: LegTerms) -> DealLeg:
+    if not isinstance(given, tuple | list) or len(given) != 4:
+        raise _invalid("each leg must be a tuple of (payer, payee, amount, asset)")
+    payer, payee, amount, asset = given
+    if not (isinstance(asset, str) and _ASSET.fullmatch(asset)):
+        raise _invalid(f"{asset!r} is not an asset code; a leg is (payer, payee, amount, asset)")
+    text = f"{amount:f}" if isinstance(amount, Decimal) else str(amount)
+    minor_of(amount, min(len(text.partition(".")[2]), _DECIMALS_MAX))
+    leg = DealLeg(account_of(payer), account_of(payee), Decimal(text), asset)
+    if leg.payer == leg.payee:
+        raise Refused(RejectReason.SAME_ACCOUNT)
+    return leg
+
+
+def _leg_differences(ours: Iterable[DealLeg], theirs: Iterable[DealLeg]) -> Iterator[str]:
+    unmatched = {(leg.payer, leg.payee, leg.asset): leg for leg in theirs}
+    for leg in ours:
+        other = unmatched.pop((leg.payer, leg.payee, leg.asset), None)
+        if other is None:
+            yield f"only ours has the leg {leg}"
+        elif other.amount != leg.amount:
+            yield (
+                f"the {leg.asset} leg to {leg.payee.hex()} is {leg.amount:f} in ours and "
+                f"{other.amount:f} in theirs"
+            )
+    for leg in unmatched.values():
+        yield f"only theirs has the leg {leg}"
+
+
+def _time_of(time_ms: int) -> datetime:
+    return _EPOCH + timedelta(milliseconds=time_ms)
+
+
+def _invalid(detail: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, detail)

@@ -1,0 +1,117 @@
+"""Derives the state of a deal from the verified outcomes of its two sides."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.deal import Deal, deal_of, wire_legs
+from tallystick.wallet.core.outcomes import (
+    Interim,
+    ReceiptOutcome,
+    Rejected,
+    Settled,
+    instruction_in,
+)
+from tallystick.wallet.core.tx_builder import Terms
+
+
+class DealState(StrEnum):
+    """The state of a deal, as one side sees it. Only `SETTLED` is true in a boolean context."""
+
+    OPEN = "open"
+    """Neither side is committed, and the deadline has not passed."""
+    AWAITING_YOU = "awaiting you"
+    """The counterparty has committed these terms. The deal settles when you commit."""
+    AWAITING_COUNTERPARTY = "awaiting counterparty"
+    """You have committed these terms, and your legs are reserved."""
+    MISMATCHED = "mismatched"
+    """One side has committed or settled different terms under this name."""
+    SETTLED = "settled"
+    """All legs have settled."""
+    CANCELLED = "cancelled"
+    """You or your bank withdrew your side, and the counterparty is not committed."""
+    EXPIRED = "expired"
+    """The deadline has passed, and no leg has settled."""
+
+    def __bool__(self) -> bool:
+        return self is DealState.SETTLED
+
+
+@dataclass(frozen=True, slots=True)
+class PendingDeal:
+    """A deal to which one side has committed, read from that side's verified receipt.
+
+    Attributes:
+        deal: The committed terms. The ledger has only the hash of the name, so `deal.name` is that
+            hash in hex. `Wallet.commit` accepts these terms as they are.
+        committed: The account that has committed.
+        awaiting: The account that has yet to commit.
+        outcome: The verified interim outcome of the committed side.
+    """
+
+    deal: Deal
+    committed: AccountId
+    awaiting: AccountId
+    outcome: Interim
+
+    __repr__ = readable
+
+
+@dataclass(frozen=True, slots=True)
+class DealStatus:
+    """The state of a deal. It is true in a boolean context only if the deal has settled.
+
+    Attributes:
+        state: The state.
+        outcome: The outcome of your latest attempt to commit, or None if there is none.
+        differences: For `MISMATCHED`, how your terms differ from those on the ledger.
+    """
+
+    state: DealState
+    outcome: ReceiptOutcome | None
+    differences: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.state)
+
+    def __str__(self) -> str:
+        return "; ".join((self.state.value, *self.differences))
+
+
+def differences_from(deal: Deal, side: ReceiptOutcome, terms: Terms) -> tuple[str, ...]:
+    """Return how a deal's terms differ from those that were signed in an outcome."""
+    signed = instruction_in(side)
+    if signed is None or signed.counterparty is None:
+        return ("the deal's payment id was used for another transaction",)
+    found = deal.differences(deal_of(signed, terms))
+    if not found and signed.legs != wire_legs(deal, terms):
+        return ("theirs lists the legs in another order; sort them by payer, payee and asset",)
+    return found
+
+
+def is_withdrawn(side: ReceiptOutcome | None) -> bool:
+    """Return whether the payer or their bank ended a committed side on purpose."""
+    reasons = RejectReason.CANCELLED, RejectReason.DENIED, RejectReason.KEYS_REPLACED
+    return isinstance(side, Rejected) and side.reason in reasons
+
+
+def status_of(
+    deal: Deal, own: ReceiptOutcome | None, theirs: Interim | None, time_ms: int, terms: Terms
+) -> DealStatus:
+    """Combine the latest outcomes of both sides as of the ledger time `time_ms`."""
+    side = own if isinstance(own, Settled | Interim) else theirs
+    if side is not None:
+        if found := differences_from(deal, side, terms):
+            return DealStatus(DealState.MISMATCHED, own, found)
+        if isinstance(side, Settled):
+            return DealStatus(DealState.SETTLED, own)
+    if time_ms > deal.settle_by_ms:
+        return DealStatus(DealState.CANCELLED if is_withdrawn(own) else DealState.EXPIRED, own)
+    if side is not None:
+        is_own = side is own
+        return DealStatus(
+            DealState.AWAITING_COUNTERPARTY if is_own else DealState.AWAITING_YOU, own
+        )
+    return DealStatus(DealState.CANCELLED if is_withdrawn(own) else DealState.OPEN, own)

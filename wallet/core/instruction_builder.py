@@ -1,0 +1,193 @@
+"""Builds the transactions of protocol level 5: instructions, their resolutions, and redemptions.
+
+`tx_builder` handles amounts and common fields. The ledger checks funds, limits and permissions.
+"""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from decimal import Decimal
+from typing import Final, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.network.proofs.payment_details import account_of, kind_of
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Amount,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    IdBytes,
+    Instruction,
+    Leg,
+    Priority,
+    Redeem,
+    Resolve,
+)
+from tallystick.network.wire.transactions.instructions import ResolveAction, instruction_fault
+from tallystick.wallet.core.payment_request import Share
+from tallystick.wallet.core.tx_builder import Terms, envelope_of, validated
+from tallystick.wallet.errors import NotSent, own_errors
+
+LEVEL: Final = 5
+"""The protocol level that introduces these transactions."""
+
+Split: TypeAlias = (
+    Mapping[AccountId, Decimal | str]
+    | Mapping[str, Decimal | str]
+    | Mapping[AccountId | str, Decimal | str]
+)
+"""The amount for each payee's account."""
+
+_RESOLVE: Final = Tag(b"tallystick/resolve-attempt")
+
+
+class PendingKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The fields with which a `Resolve` identifies a pending instruction."""
+
+    payer: Bytes20
+    id: IdBytes
+    digest: Bytes32
+    asset: AssetCode
+    amount_minor: Amount
+    """The payer's total in `asset`, which is the asset of the payer's first leg."""
+
+
+@own_errors
+def instruction(
+    terms: Terms,
+    legs: Sequence[Leg],
+    *,
+    account: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    valid_for_ms: int | None = None,
+    settle_by_ms: int = 0,
+    request: bytes = ZERO,
+    capturer: AccountId = NO_ACCOUNT,
+    options: int = 0,
+    priority: int = Priority.NORMAL,
+    earliest_ms: int = 0,
+    payload_root: bytes = ZERO,
+) -> Instruction:
+    """Build an unsigned instruction. Raises `NotSent` if a field is invalid.
+
+    `options` is a combination of `InstructionOption` values. Times are Unix milliseconds.
+    """
+    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+    check_leg_count(len(legs))
+    if any(leg.debtor == leg.creditor for leg in legs):
+        raise Refused(RejectReason.SAME_ACCOUNT)
+    if settle_by_ms and not now_ms < settle_by_ms <= envelope[4] + bounds.PENDING_MS_MAX:
+        detail = "the deadline must be in the future, and at most 30 days from now"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    draft = Instruction(
+        *envelope,
+        legs=tuple(legs),
+        settle_by_ms=settle_by_ms,
+        request=request,
+        capturer=capturer,
+        options=int(options),
+        priority=int(priority),
+        earliest_ms=earliest_ms,
+    )
+    if fault := instruction_fault(draft):
+        raise Refused(RejectReason.BAD_FIELD, fault)
+    return validated(draft)
+
+
+@own_errors
+def resolve(
+    terms: Terms,
+    pending: PendingKey,
+    action: ResolveAction,
+    *,
+    account: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    amount_minor: int | None = None,
+) -> Resolve:
+    """Build an unsigned transaction that ends a pending instruction.
+
+    `amount_minor` is the amount to capture, and defaults to the whole authorization.
+    """
+    if (amount_minor or 0) > pending.amount_minor:
+        most = f"{terms.text(pending.amount_minor, pending.asset)} {pending.asset}"
+        raise NotSent(
+            RejectReason.CAPTURE_TOO_LARGE,
+            f"only {most} is authorized; nothing was captured",
+            hint=f"Capture at most {most}, and request the difference as a separate payment.",
+        )
+    draft = Resolve(
+        *envelope_of(terms, account, id, now_ms, None),
+        payer=pending.payer,
+        payment_id=pending.id,
+        payment=pending.digest,
+        action=int(action),
+        asset=pending.asset,
+        amount_minor=amount_minor or pending.amount_minor,
+    )
+    return validated(draft)
+
+
+@own_errors
+def redeem(
+    terms: Terms,
+    *,
+    account: AccountId,
+    amount: Decimal | str,
+    asset: str,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+) -> Redeem:
+    """Build an unsigned transaction in which an issuer destroys units that it holds."""
+    envelope = envelope_of(terms, account, id, now_ms, None)
+    return validated(Redeem(*envelope, asset=asset, amount_minor=terms.minor(amount, asset)))
+
+
+def pending_key_of(signed: Instruction, digest: bytes) -> PendingKey:
+    """Return the fields that identify an instruction, given its digest."""
+    asset = signed.own_legs[0].asset
+    return PendingKey(signed.account, signed.id, digest, asset, signed.totals()[asset])
+
+
+def resolve_id(pending: PendingKey, action: int, amount_minor: int, attempt: int) -> PaymentId:
+    """Derive the id of a resolution, so that every process that repeats it uses the same id."""
+    fields = pending.digest, int(action), amount_minor, attempt
+    return PaymentId(_RESOLVE.hash(msgspec.msgpack.encode(fields)))
+
+
+@own_errors
+def shares_of(terms: Terms, split: Split, asset: str) -> tuple[Share, ...]:
+    """Convert a split to shares in ascending order of account, whatever order it was given in."""
+    if not isinstance(split, Mapping):
+        detail = f"a split must map each payee's account to an amount, not be {kind_of(split)}"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    check_leg_count(len(split))
+    amounts = {account_of(payee): terms.minor(amount, asset) for payee, amount in split.items()}
+    if len(amounts) < len(split):
+        raise Refused(RejectReason.BAD_FIELD, "the split lists an account twice; combine them")
+    return tuple(Share(*each) for each in sorted(amounts.items()))
+
+
+def check_leg_count(count: int) -> None:
+    if not 1 <= count <= bounds.LEGS_MAX:
+        detail = f"a payment must have 1 to {bounds.LEGS_MAX} legs, not {count}"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+
+
+@own_errors
+def deadline_ms(until: datetime | timedelta, now_ms: int) -> int:
+    """Convert a time, or a duration from now, to Unix milliseconds. A naive time is local."""
+    if isinstance(until, timedelta):
+        return now_ms + until // timedelta(milliseconds=1)
+    if isinstance(until, datetime):
+        return max(1, round(until.timestamp() * 1_000))
+    detail = f"a deadline must be a datetime or a timedelta, not {kind_of(until)}"
+    raise Refused(RejectReason.BAD_FIELD, detail)

@@ -1,0 +1,33 @@
+"""The books service's list of an account's pending authorizations and deals.
+
+The wallet reads only the identifiers from it. Everything else comes from verified receipts.
+"""
+
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from tallystick.network.wire.transactions import Instruction
+from tallystick.wallet.core.outcomes import Interim
+from tallystick.wallet.history.entries import AsOfAnswer, PartyAnswer, Place
+from tallystick.wallet.transport.responses import HexText
+
+
+class PendingAnswer(Struct, frozen=True):
+    payer: PartyAnswer
+    id: HexText
+    digest: HexText
+
+
+class PendingPageAnswer(Struct, frozen=True):
+    pending: tuple[PendingAnswer, ...]
+    as_of: AsOfAnswer
+    next: Place | None = None
+
+
+class PendingInstructions(NamedTuple):
+    """Pending instructions, each with its verified interim outcome, oldest first."""
+
+    instructions: tuple[tuple[Interim, Instruction], ...]
+    time_ms: int
+    """The ledger time as of which the list is complete."""

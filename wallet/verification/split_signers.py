@@ -1,0 +1,83 @@
+"""Verifies that the key which signed a split belongs to the request's payee.
+
+The payee credential names only the payee's account. Without this check, a fraudster could sign a
+split of their own and present it under a genuine credential. An account proof would reveal the
+payee's balance, so the wallet relies on f+1 validators instead.
+"""
+
+import asyncio
+import time
+
+from msgspec import Struct
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.payment_request import PaymentRequest2
+from tallystick.wallet.errors import Denied, NotSent, Unreachable, WalletError
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.responses import read_json
+from tallystick.wallet.verification.quorum import ResponseQuorum
+from tallystick.wallet.verification.response_checks import Checker
+
+NOT_THE_PAYEES = (
+    "the split is not signed by a current key of the payee, so its shares could go to anyone. "
+    "Unless you have already paid, ask the payee for a new request"
+)
+
+
+class _Answer(Struct, frozen=True):
+    is_current: bool
+
+
+async def check_split_signer(
+    endpoints: Endpoints, checker: Checker, request: PaymentRequest2, timeout_s: float | None
+) -> None:
+    """Return once f+1 validators confirm that `request.key` is a current key of the payee.
+
+    Raises:
+        NotSent: f+1 validators deny it, and too few of the others confirm it.
+        Denied: f+1 validators rejected the token.
+        Unreachable: Too few validators responded in time.
+    """
+    patience, quorum = endpoints.patience, ResponseQuorum(checker, endpoints)
+    until_s = time.monotonic() + (patience.unreachable_s if timeout_s is None else timeout_s)
+    path = f"/v1/accounts/{request.payee.hex()}/keys/{request.key.hex()}"
+    responses: dict[bytes, bool | WalletError] = {}
+    pause_s = patience.pause_s
+    while True:
+        queries = [asyncio.create_task(_query(endpoints, it, path)) for it in endpoints.ordered()]
+        try:
+            for query in asyncio.as_completed(queries):
+                responses |= await query
+                if quorum.suffice({node for node, it in responses.items() if it is True}):
+                    return
+        finally:
+            for task in queries:
+                task.cancel()
+        if quorum.suffice({node for node, it in responses.items() if it is False}):
+            raise NotSent(RejectReason.BAD_SIGNATURE, NOT_THE_PAYEES)
+        denials = {node: it for node, it in responses.items() if isinstance(it, Denied)}
+        if quorum.suffice(denials.keys()):
+            raise next(iter(denials.values()))
+        if endpoints.closed or time.monotonic() + pause_s >= until_s:
+            raise Unreachable(
+                "Nothing was sent: too few validators confirmed the payee's key",
+                hint="Repeat the call when the validators are reachable.",
+            )
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, patience.pause_s_max)
+
+
+async def _query(
+    endpoints: Endpoints, endpoint: Endpoint, path: str
+) -> dict[bytes, bool | WalletError]:
+    """Return one node's response under its TLS key, or nothing if it does not respond."""
+    try:
+        async with endpoints.fresh_connection(endpoint) as way:
+            answer = await endpoints.call(way, "GET", path)
+    except Silent as silent:
+        endpoints.silent(endpoint, silent)
+        return {}
+    try:
+        return {answer.key: read_json(answer, _Answer).is_current}
+    except WalletError as error:
+        return {answer.key: error}
