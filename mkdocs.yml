@@ -62,6 +62,8 @@ nav:
   - Guides:
       - guides/accept-payments.md
       - guides/send-payments.md
+      - guides/authorize-and-split.md
+      - guides/delivery-versus-payment.md
       - guides/test-your-app.md
       - guides/payment-files.md
       - guides/payees.md

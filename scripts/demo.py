@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from demos import controls, fraud, holds, iso, ledger, services, settlement, upgrade
+from demos import controls, dvp, fraud, holds, iso, ledger, services, settlement, upgrade
 from demos.display import DemoConsole
 from localnet.network import ScriptError
 
@@ -35,6 +35,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "controls": (
         "limit a customer across accounts, freeze them, enforce a court order",
         controls.play,
+    ),
+    "dvp": (
+        "settle a bond against cash while the leader crashes; run an intraday repo",
+        dvp.play,
     ),
     "iso": (
         "exchange ISO 20022 messages, crash a gateway, erase a customer",
