@@ -1,4 +1,4 @@
-"""The `tallystick controls` commands that send nothing: `show`, `rules`, `starter` and `gaps`."""
+"""The `tallystick controls` commands that send nothing, such as `show`, `rules` and `starter`."""
 
 from functools import partial
 from pathlib import Path
@@ -12,7 +12,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.cli.control_output import grounds_text
 from tallystick.wallet.cli.option_groups import grouped
 from tallystick.wallet.cli.options import Force, Json, Reader
-from tallystick.wallet.cli.output import reporting_errors, show_json, show_table
+from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_table
 from tallystick.wallet.core.change_description import grouped_amount, row_text
 from tallystick.wallet.errors import Denied
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.control_records import Restriction
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.control_history import RestrictionChange
     from tallystick.wallet.reads.controls import AccountControls
 
 STARTER = Path(__file__).with_name("templates") / "limits.toml"
@@ -102,6 +103,45 @@ def _restriction(found: "Restriction", on_customer: bool, terms: "Terms") -> dic
         "asset": found.asset or None,
         "description": f"{said} ({grounds_text(found.by_authority, found.reference)})",
     }
+
+
+@grouped
+def history(
+    holder: Annotated[
+        str, typer.Argument(metavar="[ACCOUNT]", help="Show only changes for this account.")
+    ] = "",
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Maximum number of changes.")] = 50,
+    *,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List changes to restrictions, newest first. The data comes from the books service."""
+    import msgspec
+
+    async def call(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
+        filters = {"account": holder} if holder else {}
+        return await wallet.books.control_history.restrictions(filters, limit), wallet.terms
+
+    with reporting_errors(json):
+        found, terms = reader.run(call, key=False)
+        if json:
+            show_json({"changes": msgspec.to_builtins(found)})
+        elif found:
+            columns = "time (UTC)", "on", "cause", "before", "after", "grounds", "signed by"
+            show_table(columns, [_history_cells(each, terms) for each in found])
+        else:
+            typer.echo("no restrictions have been set", err=True)
+
+
+def _history_cells(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
+    before, after = (", ".join(each) or "none" for each in (change.flags_before, change.flags))
+    if change.asset:
+        after += f" ({grouped_amount(int(change.amount_minor), change.asset, terms)})"
+    target = f"customer {change.customer[:12]}…" if change.customer else ", ".join(change.accounts)
+    grounds = "order" if change.by_authority else "bank"
+    grounds += f" {change.reference[:12]}…" if change.reference.strip("0") else ""
+    signer = "" if change.signed_by is None else f"{change.signed_by.account[:12]}…"
+    return moment(change.time_ms)[:16], target, change.cause, before, after, grounds, signer
 
 
 @grouped

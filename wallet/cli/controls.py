@@ -298,6 +298,7 @@ def _read_key(file: Path) -> bytes:
     return key
 
 
+app.command()(control_reports.history)
 app.command()(control_reports.rules)
 app.command()(control_reports.starter)
 app.command()(control_reports.gaps)
