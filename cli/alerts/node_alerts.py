@@ -198,6 +198,15 @@ NODE_ALARMS: Final = (
         "indicates a bug in Tallystick.",
     ),
     Alarm(
+        "CalendarRunsOut",
+        Severity.TICKET,
+        "max by (network, asset) (tallystick_calendar_remaining_seconds) < 14 * 86400",
+        0,
+        "The business day calendar of {{ $labels.asset }} runs out within 14 days",
+        "It ends in {{ $value | humanizeDuration }}. After that, the asset has no cut-offs and no "
+        "close.",
+    ),
+    Alarm(
         "LogLinesLost",
         Severity.TICKET,
         counter_increase("tallystick_log_lines_dropped_total"),

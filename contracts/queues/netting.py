@@ -6,28 +6,31 @@ ones. `choose` works in three stages:
 
 1. Release from the front of each queue what its debtor can pay alone.
 2. Assume that everything else settles, and drop payments of debtors that are short until all are
-   covered. This runs with three rules for what to drop, and the most valuable result is kept. One
-   rule is that of Bech and Soramäki (2001), which drops the latest payment.
+   covered. The first result keeps each debtor's order, as in Bech and Soramäki (2001). Local
+   searches then pass over normal payments while steps are left, and the most valuable set is kept.
 3. If few payments are left, search for the most valuable set by branch and bound.
 
 A step takes about a microsecond. This module knows nothing about the ledger.
 """
 
-from bisect import bisect_left
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from bisect import bisect_left, insort
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple, TypeAlias
 
 STEPS_PER_PAYMENT: Final = 12
-"""The steps that `choose` needs for each payment to complete stage 1 and one rule of stage 2."""
+"""The steps that `choose` needs for each payment to get as far as a local search."""
 
 SEARCH_PAYMENTS_MAX: Final = 32
 """The most payments for which stage 3 runs."""
 
-_NEIGHBOURS: Final = 4
-"""How many payments on each side of a shortfall `_closest` compares."""
-_DROP_STEPS: Final = 2 + _NEIGHBOURS
+_ATTEMPTS: Final = ((16, 1), (32, 2), (32, 1), (8, 1))
+"""The width and power of each local search; see `_LocalSearch.cover`."""
+_RESTORES_MAX: Final = 4
+"""How often a local search can restore one payment, so that it ends."""
+_SETUP_STEPS: Final = 2
+_MOVE_STEPS: Final = 3
 _NODE_STEPS: Final = 3
 
 
@@ -51,9 +54,8 @@ class Choice(NamedTuple):
     """Whether it is certain that nothing else can settle afterwards."""
 
 
-_Sized: TypeAlias = list[tuple[int, int]]
-"""One debtor's normal payments as (amount, -position), in ascending order."""
-_Rule: TypeAlias = Callable[[Sequence[Obligation], _Sized, list[int], int], int]
+_Move: TypeAlias = tuple[int, int, int]
+"""A normal payment as one account sees it: (amount, position, the other account)."""
 
 
 def choose(funds: Sequence[int], payments: Sequence[Obligation], steps_max: int) -> Choice:
@@ -74,7 +76,7 @@ def covered_part(
     funds: Sequence[int], payments: Sequence[Obligation], chosen: Iterable[int]
 ) -> list[int]:
     """Return the largest part of `chosen` that is covered and keeps each debtor's order."""
-    return sorted(_drop_until_covered(funds, payments, sorted(chosen), None)[0])
+    return sorted(_keep_order(funds, payments, sorted(chosen))[0])
 
 
 def _queues(payments: Sequence[Obligation], among: Iterable[int]) -> dict[int, list[int]]:
@@ -124,56 +126,120 @@ def _plausible(funds: Sequence[int], payments: Sequence[Obligation], among: list
     return kept
 
 
-def _closest(payments: Sequence[Obligation], sized: _Sized, net: list[int], short: int) -> int:
-    """Pick the payment nearest to the shortfall, counting the shortfall that it passes on."""
-    middle = bisect_left(sized, (short,))
-    first = max(0, min(middle - _NEIGHBOURS, len(sized) - 2 * _NEIGHBOURS))
-    costs = [
-        abs(amount - short) + max(0, amount - max(0, net[payments[-at].creditor]))
-        for amount, at in sized[first : first + 2 * _NEIGHBOURS]
-    ]
-    return first + costs.index(min(costs))
-
-
-def _smallest_covering(_: Sequence[Obligation], sized: _Sized, __: list[int], short: int) -> int:
-    """Pick the smallest payment that covers the shortfall, or else the largest."""
-    return min(bisect_left(sized, (short,)), len(sized) - 1)
-
-
-def _drop_until_covered(
-    funds: Sequence[int], payments: Sequence[Obligation], among: list[int], rule: _Rule | None
+def _keep_order(
+    funds: Sequence[int], payments: Sequence[Obligation], among: list[int]
 ) -> tuple[set[int], list[int]]:
-    """Return the payments that remain and the resulting positions.
+    """Drop the latest payment of a debtor that is short until none is.
 
-    `rule` picks among a debtor's normal payments. Without one, or without a normal payment, the
-    latest payment is dropped.
+    Returns the payments that remain, which are the same in any order of debtors, and the positions.
     """
-    net, kept = _positions(funds, payments, among), set(among)
-    in_order = _queues(payments, [at for at in among if rule is None or payments[at].is_ordered])
-    normal = _queues(payments, [at for at in among if rule and not payments[at].is_ordered])
-    by_size = {
-        debtor: sorted([(payments[at].amount_minor, -at) for at in each])
-        for debtor, each in normal.items()
-    }
-    short = [(position, name) for name, position in enumerate(net) if position < 0]
-    heapify(short)
+    net, queues = _positions(funds, payments, among), _queues(payments, among)
+    short = [name for name in queues if net[name] < 0]
     while short:
-        position, debtor = heappop(short)
-        if position != net[debtor]:
-            continue
-        sized = by_size.get(debtor)
-        if rule and sized:
-            at = -sized.pop(rule(payments, sized, net, -position))[1]
-        else:
-            at = in_order[debtor].pop()
-        kept.remove(at)
-        _, creditor, amount_minor, _ = payments[at]
-        net[debtor] += amount_minor
-        net[creditor] -= amount_minor
-        for name in (debtor, creditor):
-            if net[name] < 0:
-                heappush(short, (net[name], name))
-    return kept, net
+        debtor = short.pop()
+        while net[debtor] < 0:
+            _, creditor, amount_minor, _ = payments[queues[debtor].pop()]
+            net[debtor] += amount_minor
+            net[creditor] -= amount_minor
+            if -amount_minor <= net[creditor] < 0:
+                short.append(creditor)
+    return {at for queue in queues.values() for at in queue}, net
+
+
+def _shortfall_change(short: int, other_position: int, amount_minor: int, power: int) -> int:
+    """Return what a move leaves of one account's shortfall, plus what it adds to the other's."""
+    left, before = short - amount_minor, -other_position
+    after = before + amount_minor
+    if power == 1:
+        return left * (left > 0) + after * (after > 0) - before * (before > 0)
+    return left * left * (left > 0) + after * after * (after > 0) - before * before * (before > 0)
+
+
+class _LocalSearch:
+    """Covers the largest shortfall, again and again, with the move that fits it best.
+
+    A move drops a normal payment of the account that is short, or restores a dropped payment to it.
+    Without restoring, one poor choice starts a chain of drops that can unwind most of the set.
+    """
+
+    def __init__(self, funds: list[int], payments: Sequence[Obligation], among: list[int]) -> None:
+        """`among` must list the payments by descending amount."""
+        self._payments = payments
+        self.net = net = _positions(funds, payments, among)
+        self._ordered = _queues(payments, sorted([at for at in among if payments[at].is_ordered]))
+        self._outgoing: list[list[_Move]] = [[] for _ in funds]
+        self._dropped: list[list[_Move]] = [[] for _ in funds]
+        """The dropped normal payments to each account."""
+        self._restored: Counter[int] = Counter()
+        self._blocked: set[int] = set()
+        """The debtors that have lost an ordered payment, and so cannot pay normal ones."""
+        self._latest = -1
+        for at in among:
+            debtor, creditor, amount_minor, is_ordered = payments[at]
+            if is_ordered:
+                continue
+            if amount_minor <= -net[debtor] and amount_minor <= net[creditor]:
+                net[debtor] += amount_minor
+                net[creditor] -= amount_minor
+                self._dropped[creditor].append((amount_minor, at, debtor))
+            else:
+                self._outgoing[debtor].append((amount_minor, at, creditor))
+        for moves in (*self._outgoing, *self._dropped):
+            moves.reverse()
+
+    def kept(self) -> set[int]:
+        normal = {at for moves in self._outgoing for _, at, _ in moves}
+        return normal.union(*self._ordered.values())
+
+    def cover(self, width: int, power: int, moves_max: int) -> int | None:
+        """Return the number of moves after which no account is short, or None if it takes more.
+
+        Each move is chosen from the `width` payments whose amount is nearest to the shortfall.
+        It minimizes the sum of the two accounts' shortfalls, each raised to `power` (1 or 2).
+        """
+        net, moves = self.net, 0
+        short = [(position, name) for name, position in enumerate(net) if position < 0]
+        heapify(short)
+        while short:
+            position, name = heappop(short)
+            if position != net[name]:
+                continue
+            if moves == moves_max:
+                return None
+            moves += 1
+            amount_minor, _, other = self._move(name, width, power)
+            net[name] += amount_minor
+            net[other] -= amount_minor
+            for each in (name, other):
+                if net[each] < 0:
+                    heappush(short, (net[each], each))
+        return moves
+
+    def _move(self, name: int, width: int, power: int) -> _Move:
+        net, short = self.net, -self.net[name]
+        options = []
+        for drops, moves in enumerate((self._dropped[name], self._outgoing[name])):
+            first = max(0, min(bisect_left(moves, (short,)) - width // 2, len(moves) - width))
+            options += [
+                (_shortfall_change(short, net[other], amount, power), drops, place)
+                for place, (amount, at, other) in enumerate(moves[first : first + width], first)
+                if drops or self._may_restore(at, other)
+            ]
+        if not options:
+            self._blocked.add(name)
+            payment = self._payments[at := self._ordered[name].pop()]
+            return payment.amount_minor, at, payment.creditor
+        _, drops, place = min(options)
+        sides = self._dropped, self._outgoing
+        amount_minor, at, other = move = sides[drops][name].pop(place)
+        insort(sides[not drops][other], (amount_minor, at, name))
+        self._restored[at] += not drops
+        self._latest = at
+        return move
+
+    def _may_restore(self, at: int, debtor: int) -> bool:
+        is_fresh = at != self._latest and self._restored[at] < _RESTORES_MAX
+        return is_fresh and debtor not in self._blocked
 
 
 class _Solver:
@@ -191,15 +257,22 @@ class _Solver:
     def solve(self) -> bool:
         """Set `best`, and return whether it is known to be the most valuable set."""
         count = len(self._among)
-        for rule in (_closest, None, _smallest_covering):
-            if self.steps_left < (2 + _DROP_STEPS) * count:
+        self.steps_left -= _SETUP_STEPS * count
+        self._complete(*_keep_order(self._funds, self._payments, self._among))
+        if len(self.best) == count:
+            return True
+        by_size = sorted(self._among, key=lambda at: self._payments[at].amount_minor)[::-1]
+        for width, power in _ATTEMPTS:
+            setup = _SETUP_STEPS * count + len(self._funds)
+            move_steps = _MOVE_STEPS + width // 2
+            moves_max = min(3 * count, (self.steps_left - setup) * 2 // 3 // move_steps)
+            if moves_max <= 0:
                 break
-            kept, net = _drop_until_covered(self._funds, self._payments, self._among, rule)
-            self.steps_left -= 2 * count + _DROP_STEPS * (count - len(kept))
-            self._refill(kept, net)
-            self._offer(kept)
-            if len(kept) == count:
-                return True
+            attempt = _LocalSearch(self._funds, self._payments, by_size)
+            moves = attempt.cover(width, power, moves_max)
+            self.steps_left -= setup + move_steps * (moves_max if moves is None else moves)
+            if moves is not None:
+                self._complete(attempt.kept(), attempt.net)
         if count > SEARCH_PAYMENTS_MAX:
             return False
         net = _positions(self._funds, self._payments, self._among)
@@ -212,6 +285,10 @@ class _Solver:
         value_minor = self._value(chosen)
         if value_minor > self._best_minor:
             self.best, self._best_minor = set(chosen), value_minor
+
+    def _complete(self, kept: set[int], net: list[int]) -> None:
+        self._refill(kept, net)
+        self._offer(kept)
 
     def _refill(self, kept: set[int], net: list[int]) -> None:
         """Add dropped payments again, in queue order, while they fit and steps are left."""

@@ -5,7 +5,7 @@ node status.
 them to fakes. All attributes are read-only, even if the underlying object is mutable.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from tallystick.consensus.stall_status import Waiting
@@ -102,6 +102,11 @@ class Ledger(Protocol):
     @property
     def level(self) -> int:
         """The protocol level under which the next block will be executed."""
+        ...
+
+    @property
+    def netting_totals(self) -> Mapping[tuple[str, str], int]:
+        """Totals since startup, by asset and "passes", "steps", "settled" or "unsettled"."""
         ...
 
     @property

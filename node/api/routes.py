@@ -283,8 +283,8 @@ ROUTES: tuple[Route, ...] = (
                 "name",
                 (
                     "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules`, "
-                    "`members`, `limits/USD`, `bank-limits/BANK/USD`, `bank-role/BANK/ROLE` or "
-                    f"`customer/BANK/PSEUDONYM`. {_NEEDED}"
+                    "`members`, `limits/USD`, `bank-limits/BANK/USD`, `bank-role/BANK/ROLE`, "
+                    f"`customer/BANK/PSEUDONYM`, `queue/BANK/USD` or `calendar/USD`. {_NEEDED}"
                 ),
             ),
             _READ,

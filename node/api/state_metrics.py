@@ -14,6 +14,7 @@ from tallystick.network.transport.peer_connections import Links
 from tallystick.node.api.dependencies import ApiParts
 from tallystick.node.api.diagnostics import stall_report
 from tallystick.node.api.metrics import NodeGauges
+from tallystick.node.api.queue_metrics import QueueMetrics
 from tallystick.node.api.stall_log import log_stalls
 from tallystick.node.api.status_handlers import members_missing, missing_for_ready
 from tallystick.node.runtime.disk_health import DiskHealth
@@ -38,6 +39,7 @@ def register_state_metrics(parts: ApiParts, app: web.Application) -> None:
     log_stalls(app, partial(stall_report, parts))
     parts.registry.register(NodeGauges(parts.node.status, parts.now_ms))
     parts.registry.register(StateGauges(parts))
+    parts.registry.register(QueueMetrics(lambda: parts.node.reader, tuple(parts.network.exponents)))
 
 
 def register_peer_metrics(watch: MetricRegistrar, links: Links) -> None:

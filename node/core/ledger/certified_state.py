@@ -6,6 +6,7 @@ deadline. `accounts` and `records` decide which parts stay in memory. Execution 
 and non-final blocks are in `node.core.ledger.speculative_state`.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from hashlib import sha256
@@ -36,7 +37,7 @@ _encode = msgspec.msgpack.Encoder().encode
 class CertifiedState:
     """The certified state of one ledger. Only `apply` modifies it."""
 
-    __slots__ = ("_rows", "_without_id", "account", "accounts", "ids", "map", "record", "records", "taken", "windows")  # fmt: skip
+    __slots__ = ("_rows", "_without_id", "account", "accounts", "ids", "map", "netting_totals", "record", "records", "taken", "windows")  # fmt: skip
 
     def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
         """Create an empty ledger state on top of the database.
@@ -53,6 +54,8 @@ class CertifiedState:
         self.record: Callable[[bytes], bytes | None] = self.records.get
         """Returns a state record other than an account, or None."""
         self.windows = Windows(self.record, rows.get)
+        self.netting_totals: Counter[tuple[str, str]] = Counter()
+        """What the netting passes have done since startup, by asset and measure. For metrics."""
         self._without_id: dict[bytes, int] = {}
         """Maps the body id of each transaction that was rejected without consuming its id to its
         valid_until_ms. An entry is kept until that deadline.
@@ -156,6 +159,11 @@ class CertifiedState:
             self.records.note_rows(changes.records.items())
         for index, ended in enumerate(changes.ended, start=len(layer.bodies)):
             pairs[schema.ENDED + ended.digest] = place(height, index, time_ms)
+        for each in changes.passes:
+            self.netting_totals[each.asset, "passes"] += 1
+            self.netting_totals[each.asset, "steps"] += each.steps
+            self.netting_totals[each.asset, "settled"] += each.settled
+            self.netting_totals[each.asset, "unsettled"] += each.unsettled
         if WINDOWS_KEY in changes.records:
             self.windows.follow()
             for key in window_keys_before(self.windows.oldest_ms, changes.records):

@@ -5,7 +5,7 @@ block on demand. A block that was certified through a descendant is proven again
 history root.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -141,6 +141,11 @@ class LedgerReader:
 
     def account(self, account: bytes, /) -> Account | None:
         return self._ledger.account(account)
+
+    @property
+    def netting_totals(self) -> Mapping[tuple[str, str], int]:
+        """Totals since startup, by asset and "passes", "steps", "settled" or "unsettled"."""
+        return self._ledger.state.netting_totals
 
     @property
     def may_need_assessments(self) -> bool:

@@ -55,8 +55,10 @@ window entries, a pending record, a deal record, and four rows of the expiry ind
 reserve. An account's tier, controls and customer count towards the transaction that opened it.
 """
 
-ROWS_PER_PARTICIPANT_MAX = bounds.ASSETS_MAX + 8
-"""Maximum state rows for the limit rows and roles of one bank, or of the network."""
+ROWS_PER_PARTICIPANT_MAX = 3 * bounds.ASSETS_MAX + 8
+"""Maximum state rows for the limit rows, queues and roles of one bank. The network has calendars
+and netting schedules instead of queues.
+"""
 
 ROWS_BELOW_HORIZON_MAX = 2**28
 """Allowance for state rows added by blocks below the pruning boundary, which cannot be counted
