@@ -9,7 +9,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Payers and apps": (
         "pay", "request", "request-status", "refund", "watch", "account", "payees", "keys", "approval",
     ),
-    "Reserved and multi-leg payments": (
+    "Authorizations and deals": (
         "authorize", "capture", "void", "authorizations", "split", "deal",
     ),
     "Compliance": ("waiting", "controls", "rules", "fraud", "cases", "people"),

@@ -308,7 +308,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """
         if payment.request != self.commitment or payment.account != self.payee:
             return RequestVerdict.ANOTHER
-        if payment.moved <= 0 or getattr(payment, "status", "settled") != "settled":
+        is_settled = getattr(payment, "status", "settled") == "settled"
+        if payment.moved <= 0 or not is_settled or getattr(payment, "side", "") == "payer":
             return RequestVerdict.NOT_SETTLED
         if payment.asset != self.asset:
             return RequestVerdict.WRONG_ASSET

@@ -45,10 +45,9 @@ from tallystick.wallet.history.entries import (
     statement_of,
 )
 from tallystick.wallet.history.held_payments import CaseAnswer, CasesAnswer
-from tallystick.wallet.history.incoming import warn_of_unknown
 from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.pending_instructions import PendingAnswer, PendingPageAnswer
-from tallystick.wallet.history.receipt_checks import check_period, proven
+from tallystick.wallet.history.receipt_checks import check_period, proven, warn_of_unknown
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.reads.node_reader import Reader

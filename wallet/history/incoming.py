@@ -11,7 +11,6 @@ The books service only locates the payments. The application gets what each rece
 each payment once. An entry that cannot be verified is reported, but never as a payment.
 """
 
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
@@ -19,14 +18,12 @@ from urllib.parse import urlencode
 
 from tallystick.network.wire import bounds
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, place_from
-from tallystick.wallet.history.receipt_checks import as_unknown, proven
+from tallystick.wallet.history.receipt_checks import as_unknown, proven, warn_of_unknown
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.history.event_stream import BooksEventStream
     from tallystick.wallet.verification.response_checks import Checker
-
-log = logging.getLogger("tallystick.wallet")
 
 
 def stream_path(account: "AccountId") -> str:
@@ -152,15 +149,6 @@ async def incoming(
                 warn_of_unknown(entry)
                 if include_unknown:
                     yield as_unknown(entry)
-
-
-def warn_of_unknown(entry: Entry) -> None:
-    """Log that an entry is not counted as a payment because it cannot be verified."""
-    log.warning(
-        "entry %s cannot be verified and is not counted as a payment; upgrade tallystick to read "
-        "it, and report it to the operator of the books service if that does not help",
-        entry.place,
-    )
 
 
 def _is_wanted(entry: Entry, asset: str | None) -> bool:

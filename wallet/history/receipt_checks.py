@@ -5,6 +5,7 @@ raises an error. Fields that no receipt contains remain unverified: the resultin
 bank's name and the notes of the payer's bank.
 """
 
+import logging
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime
@@ -50,6 +51,8 @@ if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.core.outcomes import ReceiptOutcome
     from tallystick.wallet.verification.response_checks import Checker
+
+log = logging.getLogger("tallystick.wallet")
 
 _CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
@@ -157,6 +160,15 @@ def as_unknown(entry: Entry) -> Entry:
         refunds="",
         receipt=None,
         legs=(),
+    )
+
+
+def warn_of_unknown(entry: Entry) -> None:
+    """Log that an entry is not counted as a payment because it cannot be verified."""
+    log.warning(
+        "entry %s cannot be verified and is not counted as a payment; upgrade tallystick to read "
+        "it, and report it to the operator of the books service if that does not help",
+        entry.place,
     )
 
 
