@@ -83,6 +83,7 @@ from vectors.examples import (
     members_of_epoch_1,
     vote_key,
 )
+from vectors.instructions import Cast
 from vectors.messages import message_vectors
 from vectors.non_inclusion import absence_vectors
 from vectors.receipts import ReceiptBuilder
@@ -399,7 +400,7 @@ def record_vectors(state: dict[str, Any], proof: bytes) -> dict[str, Any]:
 def vectors() -> dict[str, Any]:
     """Return all published vectors, with binary values as `bytes`."""
     network = Network()
-    transactions = example_transactions(network)
+    transactions = [*example_transactions(network), *Cast(network).kinds()]
     state, state_root = state_vectors()
     block = block_vectors(network, transactions, state_root)
     frames = [pack(Channel.CONSENSUS, b"vote"), pack(Channel.BODIES, b"")]

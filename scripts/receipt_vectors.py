@@ -22,6 +22,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json, genesis_to_json
 from vectors.examples import Network
 from vectors.forgeries import forgeries
+from vectors.instructions import instruction_examples
 from vectors.receipts import Example, ReceiptBuilder, geneses, genuine
 from vectors.receipts_v2 import forgeries2, genuine2
 
@@ -169,7 +170,13 @@ def flips(good: bytes, verifier: Verifier) -> list[list[Any]]:
 
 def examples() -> list[Example]:
     make = ReceiptBuilder(Network())
-    return [*genuine(make), *forgeries(make), *genuine2(make), *forgeries2(make)]
+    return [
+        *genuine(make),
+        *forgeries(make),
+        *genuine2(make),
+        *forgeries2(make),
+        *instruction_examples(make),
+    ]
 
 
 def cases() -> Iterator[dict[str, Any]]:

@@ -89,7 +89,8 @@ This lets the current release read values that later releases add.
 _OUTCOME: Final[dict[str, Names]] = {
     "status": _names(Status),
     "kind": dict(KIND_NAMES),
-    "reason": {0: None} | {number: why.code for number, why in BY_NUMBER.items()},
+    "reason": {0: None}
+    | {number: why.code for number, why in BY_NUMBER.items() if number < FIRST_BY_NUMBER},
 }
 _NAMED: Final[dict[tuple[type, str], Names]] = {
     (Certificate, "phase"): _names(Phase),
@@ -263,7 +264,10 @@ def _raw_to_document(raw: bytes) -> Document:
 
 def _raw_from_document(document: object) -> bytes:
     if not (isinstance(document, dict) and "bytes" in document):
-        return TRANSACTION.encode(transaction_from_document(document))
+        transaction = transaction_from_document(document)
+        if kind_of(transaction) not in KIND_NAMES:
+            raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
+        return TRANSACTION.encode(transaction)
     raw = _bytes(document["bytes"], "transaction")
     if unnamed_kind(raw) is None:
         raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")

@@ -29,6 +29,7 @@ from tallystick.network.proofs.expiry_windows import (
 )
 from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
+from tallystick.network.proofs.outcome_checks import proven_transaction
 from tallystick.network.proofs.receipts import BlockProof, Path
 from tallystick.network.proofs.state_proof import StateProof, verify_state
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
@@ -47,7 +48,6 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.field_checks import field_fault
 
 _VERSION: Final = 1
@@ -163,7 +163,7 @@ def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
 
 def _check_non_inclusion(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
     try:
-        transaction = decode(absence.transaction)
+        transaction = proven_transaction(absence.transaction)
     except Refused as refusal:
         return (Check("transaction", False, refusal.detail),)
     proof = absence.proof

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from tallystick.network.proofs.aml_findings import Finding2, fits
+from tallystick.network.proofs.instruction_outcomes import RESERVING, check_instruction
 from tallystick.network.proofs.receipts import (
     INTERIM,
     WAITS_FOR,
@@ -22,7 +23,8 @@ from tallystick.network.proofs.receipts import (
     Status,
 )
 from tallystick.network.proofs.verification_result import expect
-from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, RejectReason, reason_of
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason, reason_of
 from tallystick.network.wire.transactions import (
     Instruction,
     MovesMoney,
@@ -33,13 +35,29 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
-from tallystick.network.wire.transactions.codec import kind_of
+from tallystick.network.wire.transactions.codec import KIND_NAMES, decode, kind_of, unnamed_kind
 
 UNAUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
 """Reasons that reject only this copy of a transaction. A properly signed copy may still settle."""
 
 _CAUSES: Final = frozenset(Cause)
 _HOLD: Final = 2  # the HOLD outcome; ALLOW (0) and REPORT (1) let a payment settle
+
+
+def proven_transaction(raw: bytes) -> Transaction:
+    """Decode the transaction of a proof, or raise `Refused`.
+
+    Files contain the later kinds as bytes, which parsing does not validate. Their message does not
+    depend on the decoder, so that other verifiers can repeat it.
+    """
+    try:
+        return decode(raw)
+    except Refused:
+        kind = unnamed_kind(raw)
+        expect(
+            kind is None, f"this release cannot decode the bytes as a transaction of kind {kind}"
+        )
+        raise
 
 
 def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
@@ -58,9 +76,12 @@ def check_outcome(transaction: Transaction | None, receipt: Receipt) -> str:
         expect(outcome.kind == kind_of(transaction), "the outcome is about another kind")
         expect(outcome.account == transaction.account, "the outcome is about another account")
         expect(outcome.id == transaction.id, "the outcome is about another id")
+        is_current = isinstance(outcome, Outcome2) or outcome.kind in KIND_NAMES
+        expect(is_current, "this kind of transaction cannot have a version 1 outcome")
         _check_waiting(transaction, receipt)
     _check_status(receipt)
     if transaction is not None:
+        _check_form(transaction, receipt)
         if isinstance(outcome, Outcome2):
             _check_moved(transaction, outcome)
         opens = isinstance(transaction, OpenAccount) and outcome.status == Status.SETTLED
@@ -120,12 +141,26 @@ def _check_status(receipt: Receipt) -> None:
         expect(found is None or holds, "the findings do not say that the payment waits for this")
 
 
+def _check_form(transaction: Transaction, receipt: Receipt) -> None:
+    """Check the outcomes that depend on an instruction's form, and that nothing else has them."""
+    outcome, reason = receipt.outcome, _reason(receipt.outcome)
+    reserves = reason is not None and reason.code in RESERVING
+    if not isinstance(transaction, Instruction):
+        expect(not reserves, "only an instruction can await a capture or a counterparty")
+        return
+    check_instruction(transaction, outcome, receipt.block.header.time_ms)
+    if reserves:
+        allowed = all(finding.outcome < _HOLD for finding in _findings(receipt) or ())
+        expect(allowed, "the funds are reserved although a finding forbids it")
+
+
 def _reason(outcome: Outcome) -> RejectReason | None:
     """Return the outcome's rejection reason, or None if it has none.
 
     Only a version 2 outcome can have a reason code that was added in a later release.
     """
-    return (reason_of if isinstance(outcome, Outcome2) else BY_NUMBER.get)(outcome.reason)
+    is_valid = isinstance(outcome, Outcome2) or outcome.reason < FIRST_BY_NUMBER
+    return reason_of(outcome.reason) if is_valid else None
 
 
 def _findings(receipt: Receipt) -> Sequence[Finding | Finding2] | None:
@@ -150,10 +185,8 @@ def _check_moved(transaction: Transaction, outcome: Outcome2) -> None:
     """
     moved, fits = outcome.moved_minor, not outcome.moved_minor
     if outcome.status == Status.SETTLED and isinstance(transaction, Instruction):
-        captured = transaction.is_authorization and outcome.cause == Cause.POSTED
         within = len(moved) == 1 and 0 < moved[0] <= transaction.legs[0].amount_minor
-        whole = moved == transaction.own_amounts and not transaction.is_authorization
-        fits = within if captured else whole and outcome.cause != Cause.POSTED
+        fits = within if transaction.is_authorization else moved == transaction.own_amounts
     elif outcome.status == Status.SETTLED and isinstance(transaction, Seize | Redeem):
         fits = moved == (transaction.amount_minor,)
     elif outcome.status == Status.SETTLED and isinstance(transaction, MovesMoney):

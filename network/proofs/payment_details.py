@@ -7,7 +7,7 @@ module also parses the text forms of accounts, payment ids and amounts. Receipts
 
 import re
 from abc import abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from numbers import Number
@@ -20,7 +20,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import has_recent_unicode, is_printable, plain, trimmed
-from tallystick.network.wire.transactions import Instruction, Leg, MovesMoney, Transaction
+from tallystick.network.wire.transactions import Instruction, Leg, MovesMoney, Seize, Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 
 _UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
@@ -108,14 +108,14 @@ def legs_in(
     """Return the details of each leg of a payment, including a deal's legs in both directions.
 
     The arguments are those of `payment_in`. `moved_minor` applies only to a payment with one leg,
-    because several legs always settle in full.
+    because several legs always settle in full. The payer of a seizure is the debited account.
     """
     legs: tuple[Leg, ...] = ()
     if isinstance(transaction, Instruction):
         legs = transaction.legs
-    elif isinstance(transaction, MovesMoney):
-        payer, payee = transaction.account, transaction.creditor
-        legs = (Leg(payer, payee, transaction.asset, transaction.amount_minor),)
+    elif isinstance(transaction, MovesMoney | Seize):
+        payer = transaction.holder if isinstance(transaction, Seize) else transaction.account
+        legs = (Leg(payer, transaction.creditor, transaction.asset, transaction.amount_minor),)
     details = []
     for leg in legs:
         minor = leg.amount_minor if moved_minor is None or len(legs) > 1 else moved_minor
@@ -123,6 +123,25 @@ def legs_in(
         amount = Decimal(money.format_amount(minor, exponent))
         details.append(Payment(leg.debtor, leg.creditor, amount, minor, leg.asset, transaction.id))
     return tuple(details)
+
+
+def sides_of(
+    raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
+) -> tuple[tuple[Payment, ...], tuple[Payment, ...]]:
+    """Decode a verified transaction. Return the legs that it pays, and those that the counterparty
+    of a deal pays.
+
+    Both are empty if it pays no account or if this release does not know its type.
+    """
+    if later_kind(raw) is not None:
+        return (), ()
+    transaction = decode(raw)
+    legs = legs_in(transaction, exponents, moved_minor)
+    other = transaction.counterparty if isinstance(transaction, Instruction) else None
+    if other is None:
+        return legs, ()
+    own = tuple(leg for leg in legs if leg.payer != other)
+    return own, tuple(leg for leg in legs if leg.payer == other)
 
 
 def payment_of(
@@ -152,6 +171,21 @@ class ExpectedPayment:
     def names(self) -> tuple[str, ...]:
         """The names of the fields that are set."""
         return tuple(name for name in self.__slots__ if getattr(self, name) is not None)
+
+
+def closest_leg(
+    legs: Sequence[Payment], expected: ExpectedPayment, exponents: Mapping[str, int]
+) -> Payment | None:
+    """Return the leg that matches `expected`, or else the one that best explains the mismatch.
+
+    The payee counts most, then the asset. Returns None if there are no legs.
+    """
+
+    def distance(leg: Payment) -> tuple[bool, bool, int]:
+        wrong = {name for name, message, _ in differences(leg, expected, exponents) if message}
+        return "payee" in wrong, "asset" in wrong, len(wrong)
+
+    return min(legs, key=distance, default=None)
 
 
 def differences(

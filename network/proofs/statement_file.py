@@ -8,21 +8,19 @@ payments between them. Shared data appears only once. Verification is in
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import Annotated, Final, Literal, NamedTuple, TypeVar
+from typing import Annotated, Final, Literal, TypeVar
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.postings import Posting, postings_of
 from tallystick.network.proofs.receipts import (
-    INTERIM,
     OUTCOME,
     BlockProof,
     EpochStep,
     Outcome,
     Path,
     Receipt,
-    Status,
 )
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import ProvenRecord
@@ -30,7 +28,7 @@ from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.transactions import AssetCode, Bytes20, Issue, MovesMoney
+from tallystick.network.wire.transactions import AssetCode, Bytes20
 from tallystick.network.wire.transactions.codec import decode
 
 FORMAT: Final = "tallystick/statement"
@@ -94,7 +92,7 @@ class ProvenStatement(Struct, array_like=True, frozen=True, forbid_unknown_field
     records: Annotated[tuple[StatementRecord, ...], Meta(min_length=2, max_length=RECORDS_MAX)]
     """The account's records, by ascending height."""
     blocks: Annotated[tuple[StatementBlock, ...], Meta(max_length=BLOCKS_MAX)]
-    """Every payment that settled, was held or was resolved in the period.
+    """Every payment that settled, became pending or ended in the period.
 
     The period starts after the first record's block and includes the last record's block.
     """
@@ -127,12 +125,13 @@ class AccountContents(Struct, array_like=True, frozen=True, forbid_unknown_field
     balances: tuple[tuple[AssetCode, Minor], ...]
     sent: tuple[tuple[AssetCode, SentByHour], ...]
     began: Minor = 0
-    """The number of the account's payments that have ever been held.
+    """The number of the account's payments that have ever been pending, plus its seizures and
+    redemptions.
 
     The record includes `began` and `ended` only after the first hold.
     """
     ended: Minor = 0
-    """The number of held payments that have been resolved."""
+    """The number of those that have ended. A seizure or redemption ends immediately."""
 
 
 STATEMENT: Final = Codec(ProvenStatement, bytes_max=STATEMENT_BYTES_MAX)
@@ -154,7 +153,7 @@ def statement_of(
 ) -> ProvenStatement:
     """Assemble an unverified statement from account proofs and receipts, both in ledger order.
 
-    The receipts must be those that affected the account between the records (see `moved_by`).
+    The receipts must be those that affected the account between the records (see `postings_to`).
     """
     receipts = list(receipts)
     proofs = [each.block for each in records] + [each.block for each in receipts]
@@ -224,12 +223,12 @@ def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     for block in statement.blocks:
         for entry in block.entries:
             outcome = OUTCOME.decode_own(entry.outcome)
-            moved = moved_by(statement.account, entry.transaction, outcome)
-            came[moved.asset] += moved.in_minor
-            went[moved.asset] += moved.out_minor
+            for posting in postings_to(statement.account, entry.transaction, outcome):
+                came[posting.asset] += posting.in_minor
+                went[posting.asset] += posting.out_minor
     return tuple(
         AssetTotals(each, opening.get(each, 0), came[each], went[each], closing.get(each, 0))
-        for each in sorted(opening.keys() | closing.keys())
+        for each in sorted(opening.keys() | closing.keys() | set(+came))
     )
 
 
@@ -242,50 +241,9 @@ def contents_of(value: bytes | None) -> AccountContents:
     return CONTENTS.decode_own(value)  # the bytes come from a certified state
 
 
-class AccountMovement(NamedTuple):
-    """The effect of one outcome on an account."""
+def postings_to(account: bytes, raw: bytes, outcome: Outcome) -> list[Posting]:
+    """Return the effects of an encoded transaction's outcome on `account`, at most one per asset.
 
-    asset: str = ""
-    in_minor: int = 0
-    out_minor: int = 0
-    sent_minor: int = 0
-    """The part of `out_minor` that counts towards the hourly totals, which exclude held
-    payments.
+    A statement lists exactly the outcomes that have any.
     """
-    began: int = 0
-    """1 if the outcome put one of the account's payments on hold."""
-    ended: int = 0
-    """1 if the outcome resolved one of the account's held payments, in either direction."""
-
-
-NOTHING: Final = AccountMovement()
-
-
-def moved_by(account: bytes, raw: bytes, outcome: Outcome) -> AccountMovement:
-    """Return the effect of a transaction's outcome on `account`.
-
-    A held payment is debited when the hold starts. It is credited to the payee if it settles, and
-    back to the payer otherwise.
-    """
-    transaction = decode(raw)
-    if not isinstance(transaction, MovesMoney):
-        return NOTHING
-    asset, minor = transaction.asset, transaction.amount_minor
-    pays = transaction.account == account and not isinstance(transaction, Issue)
-    is_paid, settled = transaction.creditor == account, outcome.status == Status.SETTLED
-    if outcome.status in INTERIM:
-        return AccountMovement(asset, out_minor=minor, began=1) if pays else NOTHING
-    if ended_later(outcome):
-        came = is_paid if settled else pays
-        return (
-            AccountMovement(asset, in_minor=minor * came, ended=int(pays))
-            if came or pays
-            else NOTHING
-        )
-    if not settled:
-        return NOTHING
-    return (
-        AccountMovement(asset, minor * is_paid, minor * pays, minor * pays)
-        if is_paid or pays
-        else NOTHING
-    )
+    return [each for each in postings_of(decode(raw), outcome) if each.account == account]

@@ -5,8 +5,8 @@ settled or was held between them. A record contains the balances and the hourly 
 the last 25 hours (docs/reference/wire-formats.md, section 5). Between two records at most 24 hours
 apart, the listed payments must explain both each hourly total and the change in balance. All
 amounts are positive and every payment is proven, so none can be omitted, not even two that cancel
-out. Held payments are not in the hourly totals, so the record also counts how many were held and
-resolved.
+out. Held, reserved and queued payments, seizures and redemptions are not in the hourly totals, so
+the record also counts how many of them began and ended.
 
 A longer statement is a chain of such intervals. The file format is in
 `tallystick.network.proofs.statement_file`; the books service or a wallet collects the proofs.
@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 from msgspec.structs import replace
 
 from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.postings import Posting
 from tallystick.network.proofs.receipts import (
     INTERIM,
     OUTCOME,
@@ -31,13 +32,11 @@ from tallystick.network.proofs.receipts import (
     receipt_of,
 )
 from tallystick.network.proofs.statement_file import (
-    NOTHING,
     STATEMENT,
     AccountContents,
-    AccountMovement,
     ProvenStatement,
     contents_of,
-    moved_by,
+    postings_to,
 )
 from tallystick.network.proofs.verification_result import (
     EXIT_NOT_VERIFIED,
@@ -51,7 +50,8 @@ from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.transactions.codec import later_kind
+from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions.codec import NUMBER_OF, later_kind
 
 PART_MS_MAX: Final = 86_400_000
 """The maximum time between two consecutive records, because a record keeps only recent totals."""
@@ -61,6 +61,7 @@ _CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
 )
 """The outcome causes whose effect on balances this release understands."""
+_INSTRUCTION_CAUSES: Final = _CAUSES | {Cause.FUNDED, Cause.POSTED, Cause.DAY_CLOSED}
 
 T = TypeVar("T")
 Sums: TypeAlias = dict[tuple[str, int], int]
@@ -112,7 +113,7 @@ class TimedMovement(NamedTuple):
 
     height: int
     hour: int
-    moved: AccountMovement
+    moved: Posting
 
 
 class _StatementChecks:
@@ -192,20 +193,23 @@ class _StatementChecks:
                     or ended_later(outcome),
                     f"{where} did not settle and was never held",
                 )
+                is_instruction = outcome.kind == NUMBER_OF[Instruction]
                 expect(
-                    outcome.cause in _CAUSES,
+                    outcome.cause in (_INSTRUCTION_CAUSES if is_instruction else _CAUSES),
                     f"{where} has an outcome that requires a newer release to verify",
                 )
                 expect(
                     later_kind(entry.transaction) is None,
                     f"{where} is of a kind that requires a newer release to verify",
                 )
-                moved = moved_by(statement.account, entry.transaction, outcome)
-                expect(moved is not NOTHING, f"{where} does not affect this account")
-                self._moved.append(TimedMovement(header.height, header.time_ms // HOUR_MS, moved))
+                postings = postings_to(statement.account, entry.transaction, outcome)
+                expect(bool(postings), f"{where} does not affect this account")
+                hour = header.time_ms // HOUR_MS
+                self._moved += [TimedMovement(header.height, hour, each) for each in postings]
                 before = place
         expect(before[0] <= self.headers[-1].height, "a payment is later than the last record")
-        return f"{len(self._moved)} payments are authentic, and settled or were held"
+        count = sum(len(each.entries) for each in statement.blocks)
+        return f"{count} payments are authentic, and settled or were held"
 
     def check_balances(self) -> str:
         """Check that the listed payments explain the change in balance between account snapshots.
@@ -249,7 +253,7 @@ class _StatementChecks:
         return "the hourly outgoing totals match the records"
 
     def check_waits(self) -> str:
-        """Check that the statement omits no payment that was held for review or whose hold ended.
+        """Check that the statement omits no pending payment, seizure or redemption.
 
         In each interval between two account snapshots, the listed payments must match the account's
         counters of held and resolved payments.
@@ -262,7 +266,8 @@ class _StatementChecks:
             ]
             expect(
                 shown == [last.began - first.began, last.ended - first.ended],
-                f"held payments are missing before height {self.headers[later].height}",
+                f"held payments are missing before height {self.headers[later].height}; they "
+                "include reserved and queued payments, seizures and redemptions",
             )
         last = self._contents[-1]
         return f"no held payment is missing; {last.began - last.ended} are still held at the end"

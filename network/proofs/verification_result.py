@@ -92,6 +92,14 @@ class Verdict(PaymentFields):
     payment: Payment | None = None
     """The payment details, or None for a non-payment. The money moved only if `status` is
     SETTLED.
+
+    For several legs, it is the leg that matched the expected values, or None if none were given.
+    """
+    legs: tuple[Payment, ...] = ()
+    """Every leg that the transaction pays. A capture has the captured amount."""
+    counterparty_legs: tuple[Payment, ...] = ()
+    """For a side of a deal, the legs that the other side pays. They settle together with `legs`,
+    but the other side's receipt records them.
     """
 
     def __bool__(self) -> bool:
@@ -115,7 +123,8 @@ class Verdict(PaymentFields):
             return f"not verified ({self.failed.name}): {self.failed.sentence}"
         what = self.status.name.lower() if self.status else "genuine"
         why = f" ({self.reason.code})" if self.reason else ""
-        paid = f": {self.payment}" if self.payment else ""
+        legs = (self.payment,) if self.payment else self.legs
+        paid = f": {'; '.join(map(str, legs))}" if legs else ""
         return f"verified, {what}{why}{paid}, height {self.height}"
 
 

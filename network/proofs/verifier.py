@@ -24,12 +24,14 @@ from tallystick.network.proofs.outcome_checks import (
     check_outcome,
     ended_later,
     moved_in,
+    proven_transaction,
 )
 from tallystick.network.proofs.payment_details import (
     Account,
     ExpectedPayment,
+    closest_leg,
     differences,
-    payment_of,
+    sides_of,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.proofs.receipts import (
@@ -70,7 +72,7 @@ from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
     Transaction,
 )
-from tallystick.network.wire.transactions.codec import begins_with, body_id, decode, later_kind
+from tallystick.network.wire.transactions.codec import begins_with, body_id, later_kind
 from tallystick.network.wire.transactions.field_checks import field_fault
 
 ACCOUNT_KEY: Final = b"account/"
@@ -95,6 +97,10 @@ def verify_receipt(
     An authentic receipt can belong to a different payment or to a rejected one. If you pass any
     expected value, verification also requires that the payment settled and matches it. A mismatch
     is reported as a failed check that is named after the field.
+
+    With several legs, one leg that the sender pays must match all expected values. A capture is
+    compared by the captured amount. An authorization, a committed side of a deal and a queued
+    payment have not settled.
 
     Args:
         receipt: The receipt to verify.
@@ -204,8 +210,11 @@ class Verifier:
         verdict = self._verdict(checks, receipt.block, outcome.status, outcome.reason)
         if not verdict.ok:
             return verdict
-        payment = payment_of(receipt.transaction, self._exponents, moved_in(outcome))
-        return verdict if payment is None else replace(verdict, payment=payment)
+        legs, others = sides_of(receipt.transaction, self._exponents, moved_in(outcome))
+        if not legs:
+            return verdict
+        payment = legs[0] if len(legs) == 1 else None
+        return replace(verdict, payment=payment, legs=legs, counterparty_legs=others)
 
     def expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
         """Extend a receipt's verification result with checks that the payment settled and is the
@@ -227,11 +236,12 @@ class Verifier:
             return name, step
 
         steps: list[Step] = [("settled", settled)]
-        steps += [same(*each) for each in differences(verdict.payment, expected, self._exponents)]
+        leg = verdict.payment or closest_leg(verdict.legs, expected, self._exponents)
+        steps += [same(*each) for each in differences(leg, expected, self._exponents)]
         checks = verdict.checks + run(steps)
         if not checks[-1].ok:
             return Verdict(False, EXIT_NOT_VERIFIED, checks)
-        return replace(verdict, checks=checks)
+        return replace(verdict, checks=checks, payment=leg)
 
     def block(self, block: BlockProof) -> Verdict:
         """Verify a block's header, result and quorum certificate."""
@@ -405,7 +415,7 @@ class Verifier:
         if later_kind(raw) is not None:
             return self._later(receipt)
         try:
-            transaction = decode(raw)
+            transaction = proven_transaction(raw)
         except Refused as refusal:
             return (Check("transaction", False, refusal.detail),)
         waited = ended_later(outcome)

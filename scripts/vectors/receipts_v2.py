@@ -81,10 +81,10 @@ def receipt2(
     hashed = b"" if opening is None else commitments_to([SHOWN_FINDINGS.encode(opening)])[0]
     fields = {name: getattr(first, name) for name in first.__struct_fields__}
     fields |= {"version": 2, "moved_minor": moved, "findings_hash": hashed} | said
-    return _sealed(make, encode(transaction), Outcome2(**fields), header, opening)
+    return sealed(make, encode(transaction), Outcome2(**fields), header, opening)
 
 
-def _sealed(
+def sealed(
     make: ReceiptBuilder,
     raw: bytes,
     outcome: Outcome2,
@@ -105,7 +105,7 @@ def of_later_kind(make: ReceiptBuilder, chain: int | None = None, **said: Any) -
     chain = make.network.chain if chain is None else chain
     raw = msgspec.msgpack.encode([13, chain, 0, known.account, known.id, "whatever", [1, 2]])
     about = {"kind": 13, "body_id": body_id(raw), "digest": FILLER, "moved_minor": (1, 2)}
-    return _sealed(make, raw, replace(known, **(about | said)))
+    return sealed(make, raw, replace(known, **(about | said)))
 
 
 def genuine2(make: ReceiptBuilder) -> Iterator[Example]:

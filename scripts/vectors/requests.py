@@ -4,11 +4,12 @@ payment attempts and refunds.
 
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from tallystick.network.proofs.payment_refs import refund_name
+from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.core.payee_credential import Badge, badge_digest
-from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2, Share
 from tallystick.wallet.core.refund_ids import refund_id, refund_label
 from vectors.examples import CREATED_MS, Network, witness_of
 
@@ -48,4 +49,18 @@ def request_vectors(network: Network) -> dict[str, Any]:
             "id": refund_id(48_210, 17, 0),
             "name": refund_name(48_210, 17, refund_label("48210-17", "line-1", request.secret)),
         },
+        **{
+            name: {"text": str(each), "commitment": each.commitment}
+            for name, each in _version_2(request, network.account(3, 1)).items()
+        },
     }
+
+
+def _version_2(request: PaymentRequest, seller: AccountId) -> dict[str, PaymentRequest2]:
+    """Return `request` with capture within a week, and as a split signed by `spend_key(4)`."""
+    terms = {"form": 2, "capture_s": 604_800, "shares": (), "key": b"", "signature": b""}
+    manual = PaymentRequest2(**(asdict(request) | terms))
+    shares = sorted([Share(request.payee, 250), Share(seller, 1_000)], key=lambda it: it.account)
+    split = replace(manual, capture_s=0, shares=tuple(shares))
+    signed = witness_of(4, split.split_digest)
+    return {"manual": manual, "split": replace(split, key=signed.key, signature=signed.signature)}
