@@ -277,7 +277,12 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
         table.add_row(*(Text(escape_controls(cell)) for cell in row))  # Text disables Rich markup
     console = Console()
     width = console.measure(table, options=console.options.update(max_width=WIDTH_MAX))
-    if width.minimum <= console.width:
+    # Rich's minimum assumes that every column wraps, and it would crop those that do not.
+    unwrapped = sum(
+        2 + max(len(escape_controls(row[at])) for row in (columns, *rows))
+        for at in range(len(columns) - 1)
+    )
+    if max(width.minimum, unwrapped) <= console.width:
         console.print(table)
     elif not console.is_terminal:  # a file or pipe has no width limit
         Console(width=width.maximum).print(table)
