@@ -44,6 +44,7 @@ from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.online_pruner import IDLE_PAUSE_DIVISOR, Pruner, archiving
+from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
@@ -217,6 +218,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
         more = (
             *_rekeying(config, store),
             *_pruning(config, follower.ledger, store, driver),
+            *_snapshots(config, follower.ledger, store),
             looking,
         )
         wait_halted = partial(observer.wait_for_fatal_halt, driver.wait_halted)
@@ -517,11 +519,25 @@ def _pruning(
         return ()
 
     def archive() -> Archive:
-        keys = (store.ring.key_encryption,) if isinstance(store, SealedStore) else ()
-        return Archive(folder, keys)
+        return Archive(folder, _current_key(store))
 
     keep_ms = config.storage.keep_days * 86_400_000
     gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
     next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
     pruner = Pruner(next_gone, driver.forget, gather_s)
     return (Component("pruning", pruner.start, pruner.stop),)
+
+
+def _snapshots(config: NodeConfig, ledger: Ledger, store: NodeStore) -> tuple[Component, ...]:
+    """Return the component that writes state snapshots, if their folder is configured."""
+    storage = config.storage
+    if storage.snapshots is None:
+        return ()
+    limits = storage.snapshot_interval_s * 1_000, storage.snapshots_mb_max * 1_000_000
+    policy = SnapshotPolicy(storage.snapshots, *limits)
+    keeper = SnapshotKeeper(ledger, store, policy, partial(_current_key, store))
+    return (Component("snapshots", keeper.start, keeper.stop),)
+
+
+def _current_key(store: NodeStore) -> tuple[KeyEncryption, ...]:
+    return (store.ring.key_encryption,) if isinstance(store, SealedStore) else ()

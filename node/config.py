@@ -74,6 +74,14 @@ class StorageConfig:
     """Minimum days to keep blocks, for clients and validators that return after an outage. Blocks
     with reserved ids are always kept.
     """
+    snapshots: Path | None = None
+    """Folder for state snapshots, which let `tallystick audit replay` work in parallel. They are
+    encrypted with the same key. Observers only. None disables snapshots.
+    """
+    snapshot_interval_s: int = 86_400
+    """Block time between snapshots."""
+    snapshots_mb_max: int = 50_000
+    """Disk space for snapshots. Above it, they are thinned evenly. A draft needs extra space."""
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -89,6 +97,9 @@ class StorageConfig:
             yield "storage.new_key requires storage.key to be set"
         if not 0 <= self.keep_days <= 36_500:
             yield f"storage.keep_days is {self.keep_days}; it must be between 0 and 36500"
+        for name in ("snapshot_interval_s", "snapshots_mb_max"):
+            if getattr(self, name) < 1:
+                yield f"storage.{name} is {getattr(self, name)}; it must be at least 1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,6 +271,8 @@ class NodeConfig:
             if not any(peer.host for peer in self.peers):
                 yield "peers: an observer needs at least one peer with a host to connect to"
             return
+        if self.storage.snapshots is not None:
+            yield "storage.snapshots must not be set for a validator; set it on an observer"
         for name in ("vote_key", "guard"):
             if getattr(self, name) is None:
                 yield f"{name} is missing; it is required for a validator (role member)"

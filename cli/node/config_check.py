@@ -129,6 +129,8 @@ def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
     yield partial(check_free_space, settings.data)
     if settings.storage.archive is not None:
         yield partial(check_writable, settings.storage.archive, "the archive")
+    if settings.storage.snapshots is not None:
+        yield partial(check_writable, settings.storage.snapshots, "the snapshots")
     yield lambda: _credentials(settings)
     yield lambda: _keyring(settings)
 

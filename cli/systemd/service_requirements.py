@@ -86,7 +86,7 @@ def node_service(settings: NodeConfig, name: str, join: bool | None) -> Service:
         join = kind == "node" and settings.id not in founders
     config = settings.source.resolve()
     keys = [settings.tls_key, settings.vote_key, settings.checkpoint_key, *_key_files(settings)]
-    written = (settings.data, settings.guard, settings.storage.archive)
+    written = (settings.data, settings.guard, settings.storage.archive, settings.storage.snapshots)
     processes = settings.verifier_count if settings.verifiers == "processes" else 0
     return Service(
         unit=unit_name(name or config.parent.name),

@@ -33,6 +33,10 @@ FILE_BYTES_MAX: Final = _HEAD_END + SEGMENT.bytes_max + 16
 _ONCE: Final = bytes(12)
 
 
+class KeyMissing(OperationalError):
+    """Raised when a file is encrypted with a key that was not given. The file may be intact."""
+
+
 def seal(name: str, segment: bytes, key: KeyEncryption, data_key: bytes | None = None) -> bytes:
     """Encrypt a segment for the file `name`. `data_key` must be 32 bytes and never used before; by
     default a random key is generated.
@@ -59,7 +63,7 @@ def open_segment(path: Path, data: bytes, keys: Keys) -> bytes:
         if wanted in {key.id for key in keys}:
             raise changed
         have = "".join(f"; {key.source} has the id {key.id}" for key in keys)
-        raise OperationalError(
+        raise KeyMissing(
             f"{path} is encrypted with the key with the id {wanted}: specify that key with "
             f"--key{have}"
         )

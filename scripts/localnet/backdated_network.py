@@ -7,7 +7,7 @@ a shutdown, and the books service indexes it from the first block.
 """
 
 import shutil
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import groupby
@@ -21,12 +21,15 @@ from tallystick.cli.bootstrap.network_init import NetworkPlan, found
 from tallystick.common.clock import unix_ms
 from tallystick.consensus.accountability.double_sign_guard import Guard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
+from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import invariant, present
 from tallystick.network.wire.genesis import RuleEntry
-from tallystick.network.wire.ids import AccountId, Height, Link, View
-from tallystick.network.wire.vote_signing import Phase, vote_message
+from tallystick.network.wire.ids import AccountId, Height, Link, PaymentId, View
+from tallystick.network.wire.transactions import RaiseLevel, Ready
+from tallystick.network.wire.vote_signing import Phase, ready_message, vote_message
 from tallystick.node.config import load_config
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
@@ -77,23 +80,29 @@ def create_backdated_network(folder: Path, days: int) -> None:
 
 
 def write_history(
-    network: LocalNetwork, town: Town, names: Iterable[bytes], moves: Sequence[PaymentAttempt]
+    network: LocalNetwork,
+    town: Town,
+    names: Iterable[bytes],
+    moves: Sequence[PaymentAttempt],
+    after_block: Callable[["BlockWriter", dict[bytes, Customer]], None] = lambda *_: None,
 ) -> dict[bytes, Customer]:
     """Open and fund an account for each of `names`, and write `moves` to the ledger at their
     simulated times.
 
-    Call this before any validator first starts. Returns the customers by name.
+    Call this before any validator first starts. `after_block` runs after each block of payments,
+    and may add more blocks. Returns the customers by name.
     """
     first, *others = (network.folder_of(name) for name in network.members)
     config = load_config(first / "node.toml")
     store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
     try:
-        blocks = _Blocks(network, store)
+        blocks = BlockWriter(network, store)
         customers = _opened(network, blocks, town, sorted(names))
         for _, some in groupby(moves, key=lambda move: move.time_ms // BLOCK_MS):
             together = list(some)
             blocks.press.now_ms = together[-1].time_ms
             blocks.seal([transfer(blocks.press, customers, move) for move in together])
+            after_block(blocks, customers)
         blocks.end()
     finally:
         store.close()
@@ -137,15 +146,15 @@ def write_guard_file(path: Path, height: Height, link: Link) -> bytes:
     return record
 
 
-class _Blocks:
+class BlockWriter:
     """Builds and certifies blocks as the validators would have."""
 
     def __init__(self, network: LocalNetwork, store: NodeStore) -> None:
         self.press = TransactionFactory.of(network)
         genesis = self.press.genesis
         self.press.now_ms = genesis.created_ms
-        self._store = store
-        self._ledger = Ledger(genesis, store)
+        self.store = store
+        self.ledger = Ledger(genesis, store)
         self._checker = BodyChecker(genesis)
         self._keys = {each.id: network.folder_of(each.name) / "keys" for each in genesis.members}
         self._voters = {id_: FileVoteSigner(id_, keys / "vote.key") for id_, keys in self._keys.items()}  # fmt: skip
@@ -153,7 +162,7 @@ class _Blocks:
 
     def seal(self, raws: Sequence[bytes]) -> list[Outcome]:
         """Execute transactions in one block dated `press.now_ms`, and return their outcomes."""
-        ledger = self._ledger
+        ledger = self.ledger
         bodies = [each for each in map(self._checker.check, raws) if isinstance(each, CheckedBody)]
         parent, time_ms = ledger.link, max(ledger.time_ms, self.press.now_ms or 0)
         if len(bodies) < len(raws) or ledger.block_fault(parent, time_ms, bodies) is not None:
@@ -165,24 +174,36 @@ class _Blocks:
         self._last = Certificate(Phase.COMMIT, *position, layer.link, parent, votes)
         ledger.apply(layer.link, self._last)
         if ledger.height % _TOGETHER == 0:
-            self._store.write([ledger.rows.drain()])
+            self.store.write([ledger.rows.drain()])
         return [
             OUTCOME.decode(each)
             for each in present(layer.record, "the executed block has no record").outcomes
         ]
 
+    def upgrade(self, level: int, governor: LocalSigner) -> None:
+        """Add a block that upgrades the network to the next protocol level, `level`."""
+        press, meaning = self.press, level_digest(LEVELS[level])
+        until_ms = max(self.ledger.time_ms, press.now_ms or 0) + MINUTE_MS
+        message = ready_message(press.chain, press.lane, level, meaning, until_ms)
+        ready = tuple(
+            Ready(id_, until_ms, each.sign(message)) for id_, each in self._voters.items()
+        )
+        envelope = press.chain, press.lane, press.root("central-bank"), PaymentId(token_bytes(32))
+        upgrade = RaiseLevel(*envelope, until_ms, ZERO, level, meaning, ready)
+        self.seal([press.sign(upgrade, governor)])
+
     def end(self) -> None:
         """Write the remaining blocks, and the state of the double-sign guards and consensus engines
         after the last block.
         """
-        ledger = self._ledger
+        ledger = self.ledger
         records = {write_guard_file(keys / "guard", ledger.height, ledger.link) for keys in self._keys.values()}  # fmt: skip
         engine = RECORD.encode(EngineRecord(View(0), self._last, None))
-        self._store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine}])  # fmt: skip
+        self.store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine}])  # fmt: skip
 
 
 def _opened(
-    network: LocalNetwork, blocks: _Blocks, town: Town, names: Sequence[bytes]
+    network: LocalNetwork, blocks: BlockWriter, town: Town, names: Sequence[bytes]
 ) -> dict[bytes, Customer]:
     press, banks = blocks.press, network.members
     roots = {name: keystore_signer(network, name) for name in (*banks, "central-bank")}

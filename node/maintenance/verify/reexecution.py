@@ -63,8 +63,10 @@ class Replay:
                 self._fault(at, "execution cannot continue past this block", diverged=False)
                 break
             bodies = [check(raw) for raw in record.bodies]
-            layer = self._executed(ledger, record, bodies)
-            if layer is None:
+            try:
+                layer = reexecute(ledger, record, bodies)
+            except NotReproduced as error:
+                self._fault(at, str(error), error.diverged)
                 break
             ledger.apply(layer.link, record.certificate)
             if at % BLOCKS_PER_WRITE == 0:
@@ -74,39 +76,46 @@ class Replay:
         progress("execute", ledger.height, height)
         return ledger
 
-    def _executed(
-        self, ledger: Ledger, record: BlockRecord, bodies: Sequence[object]
-    ) -> Layer | None:
-        header = record.header
-        good: list[CheckedBody] = []
-        for index, body in enumerate(bodies):
-            if not isinstance(body, CheckedBody):
-                self._fault(header.height, f"transaction {index} is not valid", diverged=True)
-                return None
-            good.append(body)
-        if header.parent_link != ledger.link:
-            self._fault(header.height, "does not extend the previous block", diverged=False)
-            return None
-        if record.certificate.epoch != ledger.members.epoch:
-            self._fault(header.height, "its certificate is for another epoch", diverged=False)
-            return None
-        try:
-            fault = ledger.block_fault(ledger.link, header.time_ms, good)
-            if fault is not None:
-                self._fault(header.height, f"is not a valid block: {fault.code}", diverged=True)
-                return None
-            layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
-        except (InvariantError, Refused) as error:
-            self._fault(header.height, f"failed to execute: {error}", diverged=True)
-            return None
-        if layer.header == header and layer.result == record.result:
-            return layer
-        self._fault(header.height, difference(layer, record), diverged=layer.header == header)
-        return None
-
     def _fault(self, height: int, what: str, diverged: bool) -> None:
         key = schema.at_height(schema.BLOCK, height)
         self.findings.add(Depth.EXECUTE, key, what, height, diverged=diverged)
+
+
+class NotReproduced(Exception):
+    """Raised when re-execution does not reproduce a stored block."""
+
+    def __init__(self, what: str, *, diverged: bool) -> None:
+        super().__init__(what)
+        self.diverged = diverged
+        """False if the stored block may merely be damaged."""
+
+
+def reexecute(ledger: Ledger, record: BlockRecord, bodies: Sequence[object]) -> Layer:
+    """Execute a stored block on the ledger's last final block, and return the layer.
+
+    `bodies` are the admission results of its transactions. Raises `NotReproduced` if the block is
+    invalid or gives a different result.
+    """
+    header = record.header
+    good: list[CheckedBody] = []
+    for index, body in enumerate(bodies):
+        if not isinstance(body, CheckedBody):
+            raise NotReproduced(f"transaction {index} is not valid", diverged=True)
+        good.append(body)
+    if header.parent_link != ledger.link:
+        raise NotReproduced("does not extend the previous block", diverged=False)
+    if record.certificate.epoch != ledger.members.epoch:
+        raise NotReproduced("its certificate is for another epoch", diverged=False)
+    try:
+        fault = ledger.block_fault(ledger.link, header.time_ms, good)
+        if fault is not None:
+            raise NotReproduced(f"is not a valid block: {fault.code}", diverged=True)
+        layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
+    except (InvariantError, Refused) as error:
+        raise NotReproduced(f"failed to execute: {error}", diverged=True) from None
+    if layer.header != header or layer.result != record.result:
+        raise NotReproduced(difference(layer, record), diverged=layer.header == header)
+    return layer
 
 
 def difference(layer: Layer, record: BlockRecord) -> str:

@@ -1,0 +1,70 @@
+"""Opens the ledgers, backups, archives and snapshot folders that an audit command names."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from tallystick.cli.ledger.ledger_source import (
+    LedgerLocation,
+    keys_named,
+    keys_of,
+    opened,
+    read_genesis,
+)
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import load_config
+from tallystick.node.maintenance.backup.manifest import MANIFEST
+from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.replay.state_snapshots import snapshots_in
+from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.storage.keyring import is_sealed
+
+
+@contextmanager
+def opened_history(
+    folders: Sequence[Path], config: Path | None, genesis: Path | None, key_sources: Sequence[str]
+) -> Iterator[tuple[History, Keys]]:
+    """Open all sources, and yield their combined history and all keys, with the node's key last.
+
+    `config` contributes a stopped node's ledger, archive and snapshots. A genesis file inside a
+    source is never used, because the source is what is being audited. Raises `OperationalError` if
+    a source cannot be opened or belongs to another network.
+    """
+    keys, optional = keys_named(key_sources), []
+    if config is not None:
+        settings = load_config(config)
+        keys, genesis = (*keys, *keys_of(settings)), genesis or settings.genesis
+        folders = [settings.data, *folders]
+        optional = [each for each in (settings.storage.archive, settings.storage.snapshots) if each]
+    if not folders:
+        raise OperationalError("name the folders to read, or a stopped node with --config")
+    for folder in folders:
+        if not folder.is_dir():
+            hint = "; pass a node.toml with --config" if folder.is_file() else ""
+            raise OperationalError(f"{folder} is not a directory{hint}")
+    if genesis is None:
+        raise OperationalError("--genesis is required: give your own copy of the genesis file")
+    history, required = History(read_genesis(genesis)), {each.resolve() for each in folders}
+    with ExitStack() as stack:
+        for resolved, folder in {each.resolve(): each for each in (*folders, *optional)}.items():
+            if not _add(history, folder, keys, stack) and resolved in required:
+                raise OperationalError(
+                    f"{folder} does not contain a ledger, a backup, an archive or snapshots"
+                )
+        yield history, keys
+
+
+def _add(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
+    """Add everything that a folder contains, and return whether there was anything."""
+    is_backup = (folder / MANIFEST).is_file()
+    has_ledger = is_backup or (folder / "ledger").is_dir()
+    if has_ledger:
+        needed = keys if is_backup or is_sealed(folder) else ()
+        place = LedgerLocation(folder, history.genesis, is_backup, needed)
+        history.add_ledger(str(folder), stack.enter_context(opened(place))[0])
+    archive, snapshots = Archive(folder, keys), snapshots_in(folder, keys)
+    if has_archive := archive.has_files:
+        history.add_archive(archive)
+    history.add_snapshots(snapshots)
+    return has_ledger or has_archive or bool(snapshots)

@@ -1,0 +1,149 @@
+"""Implements `tallystick audit replay`."""
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import typer
+
+from tallystick.cli.audit.history_sources import opened_history
+from tallystick.cli.ledger.progress_output import SHOWN_MAX, ProgressDisplay
+from tallystick.cli.output import fail, print_result
+from tallystick.common.install_hint import pip_install
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import GENESIS, Genesis
+from tallystick.network.wire.keys import verify_vote
+from tallystick.node.maintenance.replay.procedure import ParallelReplay, ReplayReport, Status
+from tallystick.node.maintenance.replay.segment_feed import SnapshotOutput
+from tallystick.node.maintenance.replay.workers import LocalProcess, Transport
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayOptions:
+    """The options of the command, other than its sources."""
+
+    first: int
+    last: int | None
+    workers: int | None
+    ray: str | None
+    write_snapshots: Path | None
+    snapshot_interval_s: int
+    as_json: bool
+
+
+def replay_history(
+    folders: Sequence[Path],
+    config: Path | None,
+    genesis: Path | None,
+    key_sources: Sequence[str],
+    options: ReplayOptions,
+) -> None:
+    """Replay a history, print the report, and exit with the corresponding code."""
+    display = ProgressDisplay(options.as_json)
+    try:
+        with (
+            opened_history(folders, config, genesis, key_sources) as (history, keys),
+            _workers(history.genesis, options.ray) as (connect, cores),
+        ):
+            replay = ParallelReplay(history, connect, options.workers or cores, options.first)
+            replay.last, replay.progress = options.last, display
+            if options.write_snapshots is not None:
+                interval_ms = 1_000 * options.snapshot_interval_s
+                replay.output = SnapshotOutput(options.write_snapshots, interval_ms, keys)
+            if not options.as_json:
+                replay.on_event = _print_event
+            report = asyncio.run(replay.run())
+    except OperationalError as error:
+        display.finish()
+        fail(options.as_json, str(error))
+    seconds = display.finish()
+    print_result(options.as_json, _document(report, seconds), *_lines(report, seconds))
+    raise typer.Exit(report.exit_code)
+
+
+@contextmanager
+def _workers(genesis: Genesis, ray: str | None) -> Iterator[tuple[Callable[[], Transport], int]]:
+    """Yield a function that starts a worker, and the number of available cores."""
+    encoded = GENESIS.encode(genesis)
+    if ray is None:
+        with TemporaryDirectory(prefix="tallystick-replay-") as folder:
+            yield partial(LocalProcess, encoded, verify_vote, folder), len(os.sched_getaffinity(0))
+        return
+    try:
+        from tallystick.node.maintenance.replay import ray_workers
+    except ModuleNotFoundError as error:
+        if error.name != "ray":
+            raise
+        raise OperationalError(f"--ray needs Ray: {pip_install('ray')}") from None
+    with ray_workers.connected(ray) as cores:
+        yield partial(ray_workers.RayActor, encoded), max(1, cores)
+
+
+def _print_event(message: str) -> None:
+    typer.echo(("\r\x1b[K" if sys.stderr.isatty() else "") + message, err=True)
+
+
+def _document(report: ReplayReport, seconds: float) -> dict[str, object]:
+    verified = report.verified
+    return {
+        "sound": not report.problems,
+        "first": report.segments[0][0].first,
+        "last": report.segments[-1][0].last,
+        "verified": {
+            "height": verified.height,
+            "link": verified.link.hex(),
+            "state_root": verified.state_root.hex(),
+            "time_ms": verified.time_ms,
+        },
+        "transactions": sum(position.transactions for _, _, position in report.segments),
+        "problems": [asdict(problem) for problem in report.problems],
+        "segments": [
+            {
+                "first": segment.first,
+                "last": segment.last,
+                "start": None if segment.start is None else segment.start.name,
+                "status": status,
+                "reached": position.height,
+                "transactions": position.transactions,
+                "cpu_seconds": round(position.cpu_s, 3),
+            }
+            for segment, status, position in report.segments
+        ],
+        "workers": report.workers,
+        "workers_lost": report.workers_lost,
+        "snapshots_written": [str(path) for path in report.snapshots_written],
+        "seconds": round(seconds, 3),
+    }
+
+
+def _lines(report: ReplayReport, seconds: float) -> Iterator[str]:
+    verified, segments, problems = report.verified, report.segments, report.problems
+    first, transactions = segments[0][0].first, sum(each.transactions for _, _, each in segments)
+    yield (
+        f"{transactions:,} transactions in {seconds:.1f} s; segments: {len(segments):,}, workers: "
+        f"{report.workers:,}, workers lost: {report.workers_lost:,}"
+    )
+    if verified.height >= first:
+        time = datetime.fromtimestamp(verified.time_ms // 1_000, UTC)
+        yield f"blocks {first:,} to {verified.height:,} are verified, up to {time:%F %T} UTC"
+        yield f"block hash {verified.link.hex()}"
+    if first > 1:
+        yield f"the ids that were used before block {first:,} are taken from the snapshot, unproven"
+    if conditional := sum(status is Status.CONDITIONAL for _, status, _ in segments):
+        yield f"later segments that are consistent, but depend on a failed one: {conditional:,}"
+    if report.snapshots_written:
+        folder = report.snapshots_written[0].parent
+        yield f"snapshots written to {folder}: {len(report.snapshots_written):,}"
+    elif len(segments) == 1 and not problems:
+        yield "no snapshot splits these blocks: add --write-snapshots DIR to parallelize later runs"
+    yield f"problems: {len(problems):,}" if problems else "sound"
+    yield from (f"  {problem}" for problem in problems[:SHOWN_MAX])
+    if len(problems) > SHOWN_MAX:
+        yield f"  … and {len(problems) - SHOWN_MAX:,} more; --json lists all"

@@ -1,0 +1,65 @@
+"""Runs a replay's workers as actors on a Ray cluster. This module needs the extra "ray"."""
+
+import logging
+import os
+import socket
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any
+
+import ray
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.keys import verify_vote
+from tallystick.node.maintenance.replay.segment import SegmentExecutor
+
+
+@contextmanager
+def connected(address: str) -> Iterator[int]:
+    """Connect to the cluster whose head is at HOST:PORT, and yield its number of CPUs.
+
+    Raises `OperationalError` if the cluster is unreachable or refuses the connection. Ray's other
+    address forms are refused, because some of them start a new cluster.
+    """
+    host, _, port = address.strip().rpartition(":")
+    if not host or "/" in host or not port.isdecimal() or int(port) > 65_535:
+        raise OperationalError(f"--ray must be the HOST:PORT of the Ray head; got {address!r}")
+    try:
+        # Ray itself would retry for several minutes.
+        socket.create_connection((host.strip("[]"), int(port)), timeout=10).close()
+    except (OSError, UnicodeError) as error:
+        raise OperationalError(f"cannot reach the Ray cluster at {address}: {error}") from None
+    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
+    try:
+        ray.init(address.strip(), logging_level=logging.ERROR, log_to_driver=False)
+    except (ray.exceptions.RayError, OSError, RuntimeError, ValueError) as error:
+        raise OperationalError(
+            f"cannot join the Ray cluster at {address}. Run this command on one of its machines, "
+            f"with its RAY_AUTH_MODE and RAY_AUTH_TOKEN set. Ray reports: {error}"
+        ) from None
+    try:
+        yield int(ray.cluster_resources().get("CPU", 0))
+    finally:
+        ray.shutdown()
+
+
+class RayActor:
+    """A `workers.Transport` to an actor that reserves one CPU of the cluster."""
+
+    lost: tuple[type[BaseException], ...] = (
+        ray.exceptions.RayActorError,
+        ray.exceptions.ObjectLostError,
+        ray.exceptions.OutOfMemoryError,
+    )
+
+    def __init__(self, genesis: bytes) -> None:
+        self._actor = ray.remote(num_cpus=1)(SegmentExecutor).remote(genesis, verify_vote, None)
+
+    def submit(self, method: str, *arguments: object) -> Future[Any]:
+        future: Future[Any] = self._actor.call.remote(method, *arguments).future()
+        future.set_running_or_notify_cancel()  # Ray cannot complete a future that was cancelled
+        return future
+
+    def stop(self) -> None:
+        ray.kill(self._actor)

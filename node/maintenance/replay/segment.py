@@ -1,0 +1,296 @@
+"""The worker's side of a replay: re-executes one segment of the history at a time.
+
+The coordinator streams a state and then blocks to the worker, which needs no files and no keys. Its
+temporary databases are encrypted with a key that is never stored.
+"""
+
+import os
+import socket
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from hashlib import blake2b
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import msgspec
+
+from tallystick.contracts.protocol_levels import NEWEST, too_new
+from tallystick.network.proofs.quorum_certificates import Verify
+from tallystick.network.proofs.receipts import EPOCH_STEP
+from tallystick.network.wire.errors import InvariantError, OperationalError, present
+from tallystick.network.wire.genesis import GENESIS
+from tallystick.network.wire.transactions import RaiseLevel
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord, ended_in, findings_on
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.pruning_boundary import HORIZON
+from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.ports import Pairs
+from tallystick.node.maintenance.backup_segments import Row
+from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
+from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
+from tallystick.node.maintenance.replay.state_checks import differences, verified_epochs
+from tallystick.node.maintenance.replay.state_snapshots import (
+    MARK_KEY,
+    TABLES,
+    Head,
+    LiveRows,
+    batched,
+    head_of,
+)
+from tallystick.node.maintenance.store_factory import scratch_in
+from tallystick.node.maintenance.verify.checked_reads import Damaged, block_record
+from tallystick.node.maintenance.verify.findings import Findings
+from tallystick.node.maintenance.verify.reexecution import NotReproduced, reexecute
+from tallystick.node.maintenance.verify.row_checks import row_fault
+from tallystick.node.maintenance.verify.validator_sets import Epochs
+from tallystick.node.maintenance.verify.window_checks import check_windows
+
+DIFFERENCES_MAX: Final = 20
+"""Maximum number of wrong rows that are named for one state."""
+_NOT_READ: Final = (schema.BLOCK, schema.LINK, schema.ENDED, schema.PENDING)
+"""Tables that execution writes but never reads."""
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """How far a segment has been executed."""
+
+    height: int
+    link: bytes
+    state_root: bytes
+    time_ms: int
+    transactions: int
+    cpu_s: float
+    problem: Problem | None
+
+
+class SegmentExecutor:
+    """Executes segments. The calls for one are `begin`, `load`, `open`, `execute`, then any
+    comparisons, and `close`.
+
+    A method that returns `str | None` returns what is wrong with a state, or None.
+    """
+
+    def __init__(self, genesis: bytes, check_vote: Verify, folder: str | None) -> None:
+        """Create an executor for an encoded genesis. Temporary databases go into `folder`, or into
+        the machine's temporary directory if it is None.
+        """
+        self._genesis = GENESIS.decode(genesis)
+        self._check_vote, self._folder = check_vote, folder
+        self._checker = BodyChecker(self._genesis)
+        self._stack = ExitStack()
+        self._secret = os.urandom(32)
+
+    def call(self, method: str, *arguments: object) -> Any:
+        """Call a method by name. An `OperationalError` is returned instead of raised, so that every
+        transport delivers it unchanged.
+        """
+        try:
+            return getattr(self, method)(*arguments)
+        except OperationalError as error:
+            return OperationalError(str(error))
+        except OSError as error:
+            return OperationalError(f"a worker cannot use its temporary directory: {error}")
+
+    def identify(self) -> tuple[str, int, int]:
+        """Return the host name, the process id and the newest supported protocol level."""
+        return socket.gethostname(), os.getpid(), NEWEST
+
+    def close(self) -> None:
+        """Delete the temporary databases."""
+        self._stack.close()
+
+    def _new_store(self) -> WritableStore:
+        folder = TemporaryDirectory(prefix="tallystick-replay-", dir=self._folder)
+        store = scratch_in(Path(self._stack.enter_context(folder)))
+        self._stack.callback(store.close)
+        return store
+
+    # The starting state
+
+    def begin(self, head: Head | None, height: int) -> str | None:
+        """Start a segment after block `height`. `head` is None at genesis."""
+        self.close()
+        self._cpu_s, self._transactions = time.process_time(), 0
+        self._problem: Problem | None = None
+        self._last: BlockRecord | None = None
+        self._store, self._head = self._new_store(), head
+        if head is None:
+            self._epochs = Epochs(self._genesis, self._check_vote)
+            return None
+        try:
+            self._epochs = verified_epochs(self._genesis, head, height, self._check_vote)
+        except Damaged as damaged:
+            return str(damaged)
+        self._live = LiveRows.after(head.horizon.header.time_ms, self._genesis.parameters)
+        self._store.write([_rows_of(head)])
+        return None
+
+    def load(self, rows: Sequence[Row]) -> str | None:
+        """Store rows of the starting state. Expired rows are dropped here as they are in the
+        comparison, so that one cannot overwrite a live row unnoticed.
+        """
+        live = [row for row in rows if self._live.has(*row)]
+        fault = self._malformed(live)
+        if fault is None:
+            self._store.write([dict(live)])
+        return fault
+
+    def _malformed(self, rows: Iterable[Row]) -> str | None:
+        for key, value in rows:
+            if key[:1] not in TABLES:
+                return f"row {key.hex()} does not belong to a state table"
+            if (fault := row_fault(key, value, self._genesis.engine)) is not None:
+                return f"row {key.hex()} {fault}"
+        return None
+
+    def open(self) -> str | None:
+        """Verify the loaded state against its certified root, and prepare to execute."""
+        try:
+            self._ledger = ledger = Ledger(self._genesis, self._store)
+        except OperationalError as error:
+            if self._head is None:
+                raise
+            return str(error.__cause__ or error)
+        self._chain = CertifiedChain(self._epochs, ledger.height, ledger.link)
+        findings = Findings()
+        if self._head is not None:
+            self._store.write(
+                [{schema.WINDOWS_FROM: schema.row(ledger.state.windows.oldest_ms, 0)}]
+            )
+            check_windows(self._store, 0, findings)
+        return findings.found[0].sentence() if findings.found else None
+
+    # Blocks
+
+    def execute(self, blocks: Sequence[tuple[str, bytes]], last: int) -> Position:
+        """Verify (source, stored block) pairs, and execute those that are certified up to height
+        `last`. Later blocks only serve to certify earlier ones.
+        """
+        try:
+            for source, row in blocks:
+                if self._problem is not None or self._ledger.height >= last:
+                    break
+                for origin, record in self._chain.add(source, block_record(row)):
+                    if record.header.height <= last:
+                        self._execute(origin, record)
+        except ProblemFound as found:
+            self._problem = found.problem
+        ledger = self._ledger
+        pairs = ledger.rows.drain()
+        self._store.write([{key: row for key, row in pairs.items() if key[:1] not in _NOT_READ}])
+        ledger.blocks.history.forget(ledger.height + 1)
+        cpu_s = time.process_time() - self._cpu_s
+        reached = ledger.height, ledger.link, ledger.state.root, ledger.time_ms
+        return Position(*reached, self._transactions, cpu_s, self._problem)
+
+    def _execute(self, source: str, record: BlockRecord) -> None:
+        ledger, height, raws = self._ledger, record.header.height, list(record.bodies)
+        bodies = self._checker.check_all(raws, body_ids(raws))
+        only = bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
+        if isinstance(only, RaiseLevel) and only.level > NEWEST:
+            raise OperationalError(too_new(only.level))
+        try:
+            if record.header.time_ms < ledger.time_ms:
+                raise NotReproduced("its time is before its parent's", diverged=True)
+            layer = reexecute(ledger, record, bodies)
+            ledger.apply(layer.link, record.certificate)
+        except (NotReproduced, InvariantError) as error:
+            what = f"block {height} is certified, but re-execution rejects it: {error}"
+            raise ProblemFound(Problem(Kind.DIVERGED, height, what, source)) from None
+        if (opens := layer.changes.next_members) is not None:
+            self._epochs.learn(opens, layer.result.next_epoch)
+        self._last = ours = present(layer.record, "a final block has no record")
+        self._transactions += len(raws)
+        # These parts are optional in a stored block, and no root covers them directly.
+        if ended_in(record) not in ((), ended_in(ours)) or any(
+            findings_on(record, at) not in (b"", findings_on(ours, at)) for at in range(len(raws))
+        ):
+            what = f"block {height} has altered findings or ended payments"
+            raise ProblemFound(Problem(Kind.BAD_BLOCK, height, what, source))
+
+    # The resulting state
+
+    def head(self) -> Head:
+        """Return the head of the current state, and restart `next_rows` at its first row."""
+        ledger, record = self._ledger, present(self._last, "no block was executed")
+        parameters, mark = self._genesis.parameters, self._store.get(MARK_KEY)
+        self._live = LiveRows.after(ledger.time_ms, parameters, mark)
+        self._rows = self._live_rows()
+        return head_of(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
+
+    def next_rows(self) -> list[Row]:
+        """Return more rows of the current state, or none at its end."""
+        return next(self._rows, [])
+
+    def _live_rows(self) -> Iterator[list[Row]]:
+        """Yield the live rows, and delete the others so that later scans stay short."""
+        for table in TABLES:
+            for rows in batched(self._store.scan(table)):
+                expired: Pairs = {key: None for key, row in rows if not self._live.has(key, row)}
+                if expired:
+                    self._store.write([expired])
+                if len(expired) < len(rows):
+                    yield [row for row in rows if row[0] not in expired]
+
+    def begin_comparison(self, head: Head, in_detail: bool) -> str | None:
+        """Start comparing a claimed state with the current one. The quick comparison needs no
+        storage, and the detailed one names the rows that differ.
+        """
+        self._sum = 0
+        self._claimed = self._new_store() if in_detail else None
+        if head.horizon != self.head().horizon:
+            return "its block or history tree differs from the result of re-execution"
+        try:
+            verified_epochs(self._genesis, head, self._ledger.height, self._check_vote)
+        except Damaged as damaged:
+            return str(damaged)
+        return None
+
+    def compare(self, rows: Sequence[Row]) -> str | None:
+        """Add rows of the claimed state."""
+        live = [row for row in rows if self._live.has(*row)]
+        if self._claimed is None:
+            self._sum += self._fingerprint(live)
+        else:
+            self._claimed.write([{key: row for key, row in live if key[:1] in TABLES}])
+        return None
+
+    def end_comparison(self) -> list[str]:
+        """Return descriptions of the differences, or an empty list if the states are equal."""
+        vague = ["it has duplicate rows, or rows of other tables"]
+        if self._claimed is None:
+            return [] if self._sum == sum(map(self._fingerprint, self._rows)) else vague
+        found = differences(self._claimed, self._store, self._live)
+        return list(islice(found, DIFFERENCES_MAX)) or vague
+
+    def _fingerprint(self, rows: Iterable[Row]) -> int:
+        """Return an order-independent hash of rows. The key is secret, because the author of a
+        snapshot could otherwise search for different rows with the same sum.
+        """
+        secret, encode = self._secret, msgspec.msgpack.encode
+        digests = (blake2b(encode(row), key=secret, digest_size=32).digest() for row in rows)
+        return sum(map(int.from_bytes, digests))
+
+
+def _rows_of(head: Head) -> Pairs:
+    """Return the rows from which a `Ledger` loads its last block and its validator sets."""
+    horizon, height = head.horizon, head.horizon.header.height
+    record = BlockRecord(horizon.header, horizon.result, head.certificate, (), ())
+    return {
+        schema.HORIZON: HORIZON.encode(horizon),
+        schema.FINAL: height.to_bytes(8, "big") + horizon.link,
+        schema.at_height(schema.BLOCK, height): msgspec.msgpack.encode(record),
+        **{
+            schema.at_height(schema.EPOCH, step.members.epoch): EPOCH_STEP.encode(step)
+            for step in head.epochs
+        },
+    }

@@ -1,0 +1,205 @@
+"""The coordinator's side of one segment: streams its state and blocks to a worker, and has the
+worker compare the result with the states that the sources claim.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.maintenance.backup_segments import Row
+from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
+from tallystick.node.maintenance.replay.segment import Position
+from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, State
+from tallystick.node.maintenance.replay.workers import Worker
+from tallystick.node.maintenance.segment_files import KeyMissing
+from tallystick.node.maintenance.store_factory import Keys
+
+T = TypeVar("T")
+
+BATCH_BYTES: Final = 512 * 1024
+"""Size of one message of blocks, about 0.1 s of work."""
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """The blocks from the one after `start` up to `last`. A `start` of None is genesis."""
+
+    start: State | None
+    last: int
+
+    @property
+    def first(self) -> int:
+        return 1 if self.start is None else self.start.height + 1
+
+    def __str__(self) -> str:
+        return f"blocks {self.first:,} to {self.last:,}"
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotOutput:
+    """Where to write snapshots during a replay, and the block time between them."""
+
+    folder: Path
+    interval_ms: int
+    keys: Keys
+
+
+@dataclass(slots=True)
+class SegmentResult:
+    """The result of executing one segment."""
+
+    position: Position | None = None
+    """None if the starting state was unusable."""
+    wrong_states: dict[State, list[Problem]] = field(default_factory=dict)
+    written: list[Path] = field(default_factory=list)
+
+
+class _WrongState(Exception):
+    """Raised with a description of what is wrong with a state."""
+
+
+@dataclass(slots=True)
+class SegmentFeed:
+    """Executes one segment on one worker."""
+
+    history: History
+    segment: Segment
+    worker: Worker
+    output: SnapshotOutput | None
+    on_height: Callable[[int], None]
+    _result: SegmentResult = field(default_factory=SegmentResult)
+
+    async def run(self, claims: Sequence[State]) -> SegmentResult:
+        """Execute the segment, and compare its final state with each of `claims`."""
+        result = self._result
+        if await self._load():
+            result.position = position = await self._execute()
+            for state in claims if position.problem is None else ():
+                if await self._differences(state, False):
+                    self._accuse(state, await self._differences(state, True))
+        await self.worker.call("close")
+        return result
+
+    def _accuse(self, state: State, faults: Sequence[str]) -> None:
+        prefix = f"the state after block {state.height} is wrong: "
+        self._result.wrong_states[state] = [
+            Problem(Kind.WRONG_STATE, state.height, prefix + fault, state.name) for fault in faults
+        ]
+
+    async def _checked(self, method: str, *arguments: object) -> None:
+        if (fault := await self.worker.call(method, *arguments)) is not None:
+            raise _WrongState(fault)
+
+    async def _load(self) -> bool:
+        state = self.segment.start
+        if state is None:
+            await self._checked("begin", None, 0)
+            await self._checked("open")
+            return True
+        try:
+            await self._checked("begin", _read(state.head), state.height)
+            for rows in _rows_of(state):
+                await self._checked("load", rows)
+            await self._checked("open")
+        except _WrongState as wrong:
+            self._accuse(state, [str(wrong)])
+            return False
+        return True
+
+    async def _differences(self, state: State, in_detail: bool) -> list[str]:
+        try:
+            await self._checked("begin_comparison", _read(state.head), in_detail)
+            for rows in _rows_of(state):
+                await self._checked("compare", rows)
+        except _WrongState as wrong:
+            return [str(wrong)]
+        found: list[str] = await self.worker.call("end_comparison")
+        return found
+
+    async def _execute(self) -> Position:
+        """Send the blocks, keeping one message queued so that the worker never waits."""
+        last, missing = self.segment.last, None
+        calls: deque[asyncio.Task[Any]] = deque()
+        try:
+            for batch, takes_snapshot in self._batches():
+                calls.append(self.worker.call("execute", batch, last))
+                while len(calls) > (0 if takes_snapshot else 1):
+                    position: Position = await calls.popleft()
+                    self.on_height(position.height)
+                    if position.problem is not None:
+                        return position
+                if takes_snapshot and self.output is not None:
+                    await self._write_snapshot(self.output)
+        except ProblemFound as found:
+            missing = found.problem
+        for call in calls:
+            await call
+        position = await self.worker.call("execute", [], last)
+        self.on_height(position.height)
+        if position.problem is not None or position.height == last or missing is None:
+            return position
+        if missing.height > position.height + 1:
+            what = f"{missing.what}; blocks from {position.height + 1} need its certificate"
+            missing = replace(missing, what=what)
+        return replace(position, problem=missing)
+
+    def _batches(self) -> Iterator[tuple[list[tuple[str, bytes]], bool]]:
+        """Yield batches of blocks, each with whether to write a snapshot after it.
+
+        The blocks continue past the segment's end until its last block is certified.
+        """
+        batch: list[tuple[str, bytes]] = []
+        size, last, due_ms, certified_at = 0, self.segment.last, None, set[int]()
+        try:
+            blocks = self.history.blocks(self.segment.first)
+            for height, (source, row, record) in enumerate(blocks, self.segment.first):
+                batch.append((source, row))
+                size += len(row)
+                certified_at.add(record.certificate.height)
+                if height in certified_at:
+                    certified_at.clear()
+                    if height >= last:
+                        break
+                takes_snapshot = False
+                if self.output is not None:
+                    time_ms, interval_ms = record.header.time_ms, self.output.interval_ms
+                    due_ms = due_ms or time_ms + interval_ms
+                    if time_ms >= due_ms and record.certificate.height == height:
+                        takes_snapshot, due_ms = True, time_ms + interval_ms
+                if takes_snapshot or size >= BATCH_BYTES:
+                    yield batch, takes_snapshot
+                    batch, size = [], 0
+        except ProblemFound:
+            yield batch, False
+            raise
+        yield batch, False
+
+    async def _write_snapshot(self, output: SnapshotOutput) -> None:
+        writer = SnapshotWriter(output.folder, output.keys, f"draft-{self.segment.first}")
+        try:
+            head = await self.worker.call("head")
+            while rows := await self.worker.call("next_rows"):
+                writer.add(rows)
+            self._result.written.append(writer.finish(head))
+        finally:
+            writer.discard()
+
+
+def _read(read: Callable[[], T]) -> T:
+    try:
+        return read()
+    except KeyMissing:
+        raise
+    except OperationalError as error:
+        raise _WrongState(str(error)) from None
+
+
+def _rows_of(state: State) -> Iterator[list[Row]]:
+    batches = state.rows()
+    while (rows := _read(lambda: next(batches, None))) is not None:
+        yield rows

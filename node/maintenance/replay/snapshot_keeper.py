@@ -1,0 +1,160 @@
+"""Writes state snapshots on a running observer, and keeps their folder within its size limit.
+
+A worker thread copies the rows from a database snapshot, so the observer keeps following blocks.
+"""
+
+import asyncio
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from tallystick.common.background_tasks import in_background
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.maintenance.backup_segments import WIRE_CHUNK_BYTES, Row
+from tallystick.node.maintenance.replay.state_snapshots import (
+    MARK_KEY,
+    TABLES,
+    LiveRows,
+    SnapshotWriter,
+    batched,
+    head_of,
+    snapshots_in,
+)
+from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.maintenance.verify.checked_reads import final_of, read_block
+from tallystick.node.storage.store_factory import NodeStore
+
+POLL_S: Final = 0.5
+"""Interval between checks of whether a snapshot is due."""
+ERROR_PAUSE_S: Final = 600.0
+"""Pause after an error, such as a full disk."""
+PAUSE_FACTOR: Final = 2
+"""Pause after each chunk of rows, as a multiple of its CPU time. Copying uses a third of a core."""
+
+_log = structlog.get_logger("snapshots")
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotPolicy:
+    """Where snapshots are kept, how often they are written, and how much disk they may use."""
+
+    folder: Path
+    interval_ms: int
+    """Block time between snapshots, so an observer that is catching up also writes them."""
+    bytes_max: int
+
+
+class SnapshotKeeper:
+    """Background service that writes snapshots. Call its methods on the event loop thread."""
+
+    def __init__(
+        self, ledger: Ledger, store: NodeStore, policy: SnapshotPolicy, keys: Callable[[], Keys]
+    ) -> None:
+        """Create the service. `keys` returns the store's current key, or none if unencrypted."""
+        self._ledger, self._store, self._policy, self._keys = ledger, store, policy, keys
+        self._stopping = threading.Event()
+        self._woken = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        self._task = in_background(self._serve(), "snapshots")
+
+    async def stop(self) -> None:
+        """Abandon any snapshot in progress, and wait until the database is no longer read."""
+        self._stopping.set()
+        self._woken.set()
+        if self._task is not None:
+            await self._task
+
+    async def _serve(self) -> None:
+        last_ms = await asyncio.to_thread(self._newest_ms)
+        while not self._stopping.is_set():
+            pause_s = POLL_S
+            if self._ledger.time_ms >= last_ms + self._policy.interval_ms:
+                try:
+                    last_ms = await self.write() or last_ms
+                except Exception as error:  # noqa: BLE001  # the observer must keep following
+                    _log.error("snapshot not written", error=str(error))
+                    pause_s = ERROR_PAUSE_S
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._woken.wait(), pause_s)
+
+    def _newest_ms(self) -> int:
+        with suppress(OperationalError, IndexError):
+            newest = snapshots_in(self._policy.folder, self._keys())[-1]
+            return newest.head().horizon.header.time_ms
+        return self._ledger.genesis.created_ms
+
+    async def write(self) -> int | None:
+        """Write a snapshot of the last durable block and return that block's time. Return None if
+        there is no suitable block yet, or if the service is stopping.
+        """
+        writer = await asyncio.to_thread(SnapshotWriter, self._policy.folder, self._keys())
+        try:
+            record = await asyncio.to_thread(self._copy, writer)
+            if record is None:
+                return None
+            height = record.header.height
+            head = head_of(self._store, record, self._ledger.blocks.history.peaks(height + 1))
+            await asyncio.to_thread(writer.finish, head)
+        finally:
+            await asyncio.to_thread(writer.discard)
+        await asyncio.to_thread(thin, self._policy.folder, self._policy.bytes_max)
+        _log.info("snapshot written", height=height, bytes=writer.size_bytes)
+        return record.header.time_ms
+
+    def _copy(self, writer: SnapshotWriter) -> BlockRecord | None:
+        """Copy the live rows, and return the block that they follow."""
+        found: list[BlockRecord] = []
+        for rows in batched(self._live_rows(found)):
+            writer.add(rows)
+            if writer.size_bytes > self._policy.bytes_max:
+                raise OperationalError("one snapshot exceeds storage.snapshots_mb_max; raise it")
+        if self._stopping.is_set() or not found:
+            return None
+        return found[0] if found[0].certificate.height == found[0].header.height else None
+
+    def _live_rows(self, found: list[BlockRecord]) -> Iterator[Row]:
+        """Yield the live rows, and append the last durable block to `found`.
+
+        Tables arrive in key order, so the block and the records precede the rows that can expire.
+        """
+        live, parameters, cpu_s = LiveRows(), self._ledger.genesis.parameters, time.thread_time()
+        for chunk in self._store.export((schema.FINAL, *TABLES), WIRE_CHUNK_BYTES):
+            for key, value in chunk:
+                if key == schema.FINAL:
+                    if not (height := final_of(value)[0]):
+                        return
+                    found.append(read_block(self._store, height))
+                    continue
+                if key == MARK_KEY and found:
+                    live = LiveRows.after(found[0].header.time_ms, parameters, value)
+                if live.has(key, value):
+                    yield key, value
+            if self._stopping.wait(PAUSE_FACTOR * (time.thread_time() - cpu_s)):
+                return
+            cpu_s = time.thread_time()
+
+
+def thin(folder: Path, bytes_max: int) -> None:
+    """Delete snapshots until they fit in `bytes_max`, always keeping the newest.
+
+    The one with the closest neighbors goes first, so that the rest stay spread over the history.
+    """
+    kept = [(snapshot, snapshot.size_bytes()) for snapshot in snapshots_in(folder)]
+    while len(kept) > 1 and sum(size for _, size in kept) > bytes_max:
+        heights = [0, *(snapshot.height for snapshot, _ in kept)]
+        _, index = min((heights[at + 2] - heights[at], at) for at in range(len(kept) - 1))
+        # Rename first, so that a crash cannot leave a partial snapshot.
+        shutil.rmtree(folder / "draft", ignore_errors=True)
+        shutil.rmtree(kept.pop(index)[0].path.rename(folder / "draft"))

@@ -1,0 +1,241 @@
+"""State snapshots: everything that execution reads, as of one certified block.
+
+A snapshot is a folder `state-HEIGHT` with `head.seg` and numbered row files, encrypted like backup
+files. It is written under another name and renamed when complete. Snapshots are never trusted:
+`state_checks` and `segment` verify them.
+"""
+
+import re
+import shutil
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, Literal, Protocol, TypeVar
+
+from msgspec import Struct
+
+from tallystick.common.atomic_files import sync_folder
+from tallystick.contracts import reserved_since_ms
+from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Parameters
+from tallystick.node.core.ledger import schema
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.core.ledger.pruning_boundary import Horizon, history_of
+from tallystick.node.core.ports import Store
+from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, Row
+from tallystick.node.maintenance.data_folder import write_file
+from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, open_segment, seal
+from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
+
+T = TypeVar("T")
+
+TABLES: Final = (schema.ACCOUNT, schema.RECORD, schema.TAKEN, schema.CONSUMED, schema.REJECTED)
+"""The tables that execution reads. The state root covers the first two directly."""
+
+MARK_KEY: Final = schema.RECORD + WINDOWS_KEY
+_NAME: Final = re.compile(r"state-([0-9]{16})")
+_HEAD_FILE: Final = "head.seg"
+
+
+class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The block that a state follows, and the evidence that the block is final."""
+
+    horizon: Horizon
+    certificate: Certificate
+    epochs: tuple[EpochStep, ...]
+    """Every change of the validator set since genesis."""
+
+
+class _HeadFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    format: Literal["tallystick-state/1"]
+    head: Head
+    row_files: int
+
+
+_HEAD_CODEC: Final = Codec(_HeadFile, bytes_max=SEGMENT.bytes_max)
+
+
+def head_of(store: Store, record: BlockRecord, peaks: bytes) -> Head:
+    """Return the head for the state after a block, given the peaks of the history tree."""
+    horizon = Horizon(record.header, record.result, peaks)
+    keys = [schema.at_height(schema.EPOCH, epoch + 1) for epoch in range(horizon.epoch)]
+    steps = tuple(EPOCH_STEP.decode(store.get(key) or b"") for key in keys)
+    return Head(horizon, record.certificate, steps)
+
+
+@dataclass(slots=True)
+class LiveRows:
+    """Selects the rows that can still affect execution after a block. The defaults keep all."""
+
+    time_ms: int = 0
+    ids_since_ms: int = 0
+    oldest_window_ms: int = 0
+
+    @classmethod
+    def after(cls, time_ms: int, parameters: Parameters, mark: bytes | None = None) -> "LiveRows":
+        """Return the filter for a block time. `mark` is the row at `MARK_KEY`, if it is known."""
+        oldest_ms = 0 if mark is None else WINDOWS_MARK.decode(mark).oldest_ms
+        return cls(time_ms, reserved_since_ms(time_ms, parameters), oldest_ms)
+
+    def has(self, key: bytes, value: bytes) -> bool:
+        """Return whether a row is live. A malformed row is, so that a later check reports it."""
+        table = key[:1]
+        if table == schema.TAKEN and len(value) == 52:
+            return schema.place_in(value, 32)[2] >= self.ids_since_ms
+        if table == schema.REJECTED and len(value) == 20:
+            return schema.place_in(value, 0)[2] >= self.time_ms
+        if table == schema.CONSUMED and len(key) == 17:
+            return schema.row_in(key[1:])[0] >= self.oldest_window_ms
+        return True
+
+
+def batched(rows: Iterable[Row], size_bytes: int = SEGMENT_BYTES // 4) -> Iterator[list[Row]]:
+    """Group rows into lists of about `size_bytes`."""
+    batch, size = [], 0
+    for row in rows:
+        batch.append(row)
+        size += len(row[0]) + len(row[1]) + 10
+        if size >= size_bytes:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+class State(Protocol):
+    """An unverified state at one height. Reads raise `OperationalError` if it is unreadable."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def height(self) -> int: ...
+
+    def head(self) -> Head: ...
+
+    def rows(self) -> Iterator[list[Row]]: ...
+
+
+@dataclass(eq=False, slots=True)
+class StoredState:
+    """The state in a ledger or an unpacked backup, which is that of its last block."""
+
+    name: str
+    height: int
+    store: Store
+
+    def head(self) -> Head:
+        try:
+            history = history_of(self.store)
+            if not history.begin <= self.height + 1 <= history.size:
+                raise OperationalError(f"the stored block hashes do not reach block {self.height}")
+            peaks = history.peaks(self.height + 1)
+            return head_of(self.store, read_block(self.store, self.height), peaks)
+        except (Damaged, Refused) as error:
+            raise OperationalError(f"its last block or a validator set: {error}") from None
+
+    def rows(self) -> Iterator[list[Row]]:
+        for table in TABLES:
+            yield from batched(self.store.scan(table))
+
+
+@dataclass(eq=False, slots=True)
+class Snapshot:
+    """A snapshot on disk."""
+
+    path: Path
+    height: int
+    keys: Keys = ()
+    _hashes: dict[str, bytes] = field(default_factory=dict)
+    """The hash of each file at its first read. A replay checks a snapshot in one read and starts
+    from it in another, so both must return the same bytes.
+    """
+
+    @property
+    def name(self) -> str:
+        return str(self.path)
+
+    def head(self) -> Head:
+        return self._read(_HEAD_FILE, _HEAD_CODEC).head
+
+    def rows(self) -> Iterator[list[Row]]:
+        for number in range(self._read(_HEAD_FILE, _HEAD_CODEC).row_files):
+            yield self._read(f"rows-{number:06}.seg", SEGMENT)
+
+    def size_bytes(self) -> int:
+        return sum(file.stat().st_size for file in self.path.iterdir())
+
+    def _read(self, name: str, codec: Codec[T]) -> T:
+        path = self.path / name
+        try:
+            with path.open("rb") as file:
+                data = file.read(FILE_BYTES_MAX + 1)
+            digest = sha256(data).digest()
+            if self._hashes.setdefault(name, digest) != digest:
+                raise OperationalError(f"{path} changed during the replay")
+            return codec.decode(open_segment(path, data, self.keys))
+        except OSError as error:
+            raise OperationalError(f"{path}: {error.strerror}") from None
+        except Refused as refused:
+            raise OperationalError(f"cannot decode {path}: {refused.detail}") from None
+
+
+def snapshots_in(folder: Path, keys: Keys = ()) -> list[Snapshot]:
+    """Return the snapshots in a folder, lowest first. A folder that does not exist has none."""
+    try:
+        names = [(path, _NAME.fullmatch(path.name)) for path in sorted(folder.iterdir())]
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise OperationalError(f"cannot read {folder}: {error.strerror}") from None
+    return [Snapshot(path, int(match[1]), keys) for path, match in names if match]
+
+
+class SnapshotWriter:
+    """Writes one snapshot: call `add` with all rows, then `finish`. Both raise
+    `OperationalError` on failure.
+    """
+
+    def __init__(self, folder: Path, keys: Keys, draft: str = "draft") -> None:
+        """Start a snapshot in the subfolder `draft`. The last of `keys`, if any, encrypts it."""
+        self._draft, self._keys, self._files = folder / draft, keys, 0
+        self.size_bytes = 0
+        self.discard()
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._draft.mkdir(mode=0o700)
+        except OSError as error:
+            raise OperationalError(f"cannot write to {folder}: {error.strerror}") from None
+
+    def add(self, rows: list[Row]) -> None:
+        """Write one file of rows, which must not exceed the size of a backup segment."""
+        self._write(f"rows-{self._files:06}.seg", SEGMENT.encode(rows))
+        self._files += 1
+
+    def finish(self, head: Head) -> Path:
+        """Publish the snapshot, replacing any at the same height, and return its path."""
+        content = _HeadFile("tallystick-state/1", head, self._files)
+        self._write(_HEAD_FILE, _HEAD_CODEC.encode(content))
+        path = self._draft.with_name(f"state-{head.horizon.header.height:016}")
+        try:
+            shutil.rmtree(path, ignore_errors=True)
+            self._draft.rename(path)
+            sync_folder(path.parent)
+        except OSError as error:
+            raise OperationalError(f"cannot write {path}: {error.strerror}") from None
+        return path
+
+    def discard(self) -> None:
+        """Delete the unfinished snapshot, if there is one."""
+        shutil.rmtree(self._draft, ignore_errors=True)
+
+    def _write(self, name: str, data: bytes) -> None:
+        stored = seal(name, data, self._keys[-1]) if self._keys else data
+        write_file(self._draft / name, stored)
+        self.size_bytes += len(stored)

@@ -1,0 +1,169 @@
+"""Worker processes for a replay, and the pool that replaces those that die."""
+
+import asyncio
+import multiprocessing
+import os
+import signal
+import threading
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future, ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from contextlib import asynccontextmanager
+from typing import Any, Final, Protocol
+
+from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.network.proofs.quorum_certificates import Verify
+from tallystick.network.wire.errors import OperationalError, present
+from tallystick.node.maintenance.replay.segment import SegmentExecutor
+
+ATTEMPTS_MAX: Final = 5
+"""Attempts to start a worker, or to execute a segment. More suggest a cause such as low memory."""
+START_S: Final = 120.0
+"""How long a replay waits while it has no worker at all."""
+
+
+class Transport(Protocol):
+    """The connection to one `SegmentExecutor`, which executes calls in the order of submission."""
+
+    lost: tuple[type[BaseException], ...]
+    """The exceptions that mean that the executor has died."""
+
+    def submit(self, method: str, *arguments: object) -> Future[Any]: ...
+
+    def stop(self) -> None: ...
+
+
+class WorkerLost(Exception):
+    """Raised when a worker has died. Its segment is executed again."""
+
+
+class Worker:
+    """The coordinator's handle on one worker."""
+
+    def __init__(self, transport: Transport) -> None:
+        self.transport = transport
+        self.name = ""
+
+    def call(self, method: str, *arguments: object) -> "asyncio.Task[Any]":
+        """Queue a call to a `SegmentExecutor` method, and return the task that awaits its result.
+        The task raises `WorkerLost` or `OperationalError`.
+        """
+        task = asyncio.create_task(self._call(method, arguments))
+        # A call that is queued behind a failed one is never awaited.
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return task
+
+    async def _call(self, method: str, arguments: tuple[object, ...]) -> Any:
+        try:
+            result = await asyncio.wrap_future(self.transport.submit(method, *arguments))
+        except self.transport.lost as error:
+            raise WorkerLost(str(error).strip().rpartition("\n")[2]) from None
+        if isinstance(result, OperationalError):
+            raise result
+        return result
+
+
+class WorkerPool:
+    """Lends out up to `size` workers. A segment gets only a worker that has started, so a cluster
+    that loses a machine continues with the others.
+    """
+
+    def __init__(self, connect: Callable[[], Transport], size: int) -> None:
+        self._connect = connect
+        self._turns = asyncio.Semaphore(size)
+        self._idle: asyncio.Queue[Worker] = asyncio.Queue()
+        self._workers: set[Worker] = set()
+        self._running = 0
+        self._failure = f"none started within {START_S:.0f} s; the cluster may have no free CPU"
+        self._starting = [asyncio.create_task(self._start()) for _ in range(size)]
+
+    @asynccontextmanager
+    async def lend(self) -> AsyncIterator[Worker]:
+        """Lend a worker, and replace it if the block raises `WorkerLost`."""
+        async with self._turns:
+            worker = await self._next_idle()
+            try:
+                yield worker
+            except WorkerLost:
+                self._running -= 1
+                self._dismiss(worker)
+                self._starting.append(asyncio.create_task(self._start()))
+                raise
+            self._idle.put_nowait(worker)
+
+    def close(self) -> None:
+        """Stop all workers."""
+        for task in self._starting:
+            task.cancel()
+        for worker in list(self._workers):
+            self._dismiss(worker)
+
+    async def _next_idle(self) -> Worker:
+        waited_s = 0
+        while True:
+            try:
+                async with asyncio.timeout(1):
+                    return await self._idle.get()
+            except TimeoutError:
+                waited_s = 0 if self._running else waited_s + 1
+            if waited_s and (waited_s > START_S or all(task.done() for task in self._starting)):
+                raise OperationalError(f"no worker is available: {self._failure}")
+
+    async def _start(self) -> None:
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                worker = Worker(self._connect())
+            except OSError as error:
+                self._failure = str(error)
+                return
+            self._workers.add(worker)
+            try:
+                host, pid, level = await worker.call("identify")
+            except WorkerLost as lost:
+                self._failure = f"{lost}. Every machine needs this release of Tallystick"
+            else:
+                if level == NEWEST:
+                    worker.name = f"process {pid} on {host}"
+                    self._running += 1
+                    self._idle.put_nowait(worker)
+                    return
+                self._failure = f"{host} runs another release of Tallystick; install this one"
+            self._dismiss(worker)
+
+    def _dismiss(self, worker: Worker) -> None:
+        self._workers.discard(worker)
+        worker.transport.stop()
+
+
+class LocalProcess:
+    """A `Transport` to a child process. The arguments are those of `SegmentExecutor`."""
+
+    lost: tuple[type[BaseException], ...] = (BrokenProcessPool,)
+
+    def __init__(self, genesis: bytes, check_vote: Verify, folder: str) -> None:
+        context = multiprocessing.get_context("spawn")
+        self._pool = ProcessPoolExecutor(1, context, _begin, (genesis, check_vote, folder))
+
+    def submit(self, method: str, *arguments: object) -> Future[Any]:
+        return self._pool.submit(_call, method, *arguments)
+
+    def stop(self) -> None:
+        self._pool.shutdown(cancel_futures=True)
+
+
+_executor: list[SegmentExecutor] = []
+
+
+def _begin(genesis: bytes, check_vote: Verify, folder: str) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the coordinator handles Ctrl-C
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    _executor.append(SegmentExecutor(genesis, check_vote, folder))
+
+
+def _exit_with_parent() -> None:
+    present(multiprocessing.parent_process(), "a replay worker has no parent").join()
+    os._exit(1)
+
+
+def _call(method: str, *arguments: object) -> Any:
+    return _executor[0].call(method, *arguments)

@@ -1,0 +1,68 @@
+"""Tests `tallystick audit replay` as a command, with real workers and a real observer."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from localnet.certified_month import Month, generate_month
+from localnet.network import OBSERVER, LocalNetwork, tallystick, wait_until
+from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def month(tmp_path_factory: pytest.TempPathFactory) -> Month:
+    return generate_month(tmp_path_factory.mktemp("audit") / "network", 40, 6, 4)
+
+
+def run(*words: object) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(tallystick(*map(str, words)), capture_output=True, text=True, check=False)
+
+
+def test_a_backup_and_snapshots_are_replayed_although_a_worker_is_killed(
+    month: Month, tmp_path: Path
+) -> None:
+    made = run("ledger", "backup", "--to", tmp_path / "backup", "--config", month.config)
+    assert made.returncode == 0, made.stderr
+    observer = month.config.parent
+    code, output = replay_killing_a_worker(
+        [
+            str(tmp_path / "backup"),
+            str(observer / "snapshots"),
+            f"--genesis={month.network.folder}/genesis.json",
+            f"--key=file:{observer}/keys/storage.key",
+        ]
+    )
+    assert code == 0, output
+    assert "segments: 4, workers: 2, workers lost: 1" in output
+
+
+def test_ray_replaces_a_killed_worker(month: Month) -> None:
+    pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
+    with ray_cluster() as cluster:
+        code, output = replay_killing_a_worker(["--config", str(month.config)], cluster)
+    assert code == 0, output
+    assert "segments: 4, workers: 2, workers lost: 1" in output
+
+
+def test_a_running_observer_writes_encrypted_snapshots_that_a_replay_confirms(
+    tmp_path: Path,
+) -> None:
+    network = LocalNetwork.init(tmp_path / "network", members=1)
+    config = network.folder_of(OBSERVER) / "node.toml"
+    settings = '[storage]\nsnapshots = "snapshots"\nsnapshot_interval_s = 1\n'
+    config.write_text(config.read_text().replace("[storage]\n", settings))
+    try:
+        network.start_all()
+        wait_until(lambda: len(list(config.parent.glob("snapshots/state-*"))) > 2, "no snapshots")
+        assert "is in use" in run("audit", "replay", "--config", config).stderr
+    finally:
+        network.stop()
+    files = list(config.parent.glob("snapshots/*/*"))
+    assert all(file.read_bytes().startswith(b"tallystick-segment/1") for file in files)
+    report = json.loads(run("audit", "replay", "--config", config, "--json").stdout)
+    assert (report["sound"], report["verified"]["height"]) == (True, report["last"])
+    assert len(report["segments"]) > 2
