@@ -73,7 +73,7 @@ def _entries(look: ReadSnapshot, own: Collection[int], period_ms: tuple[int, int
     last = last_position_in(min(height_at(look, period_ms[1]), look.as_of.height))
     settled = (
         select(look.tables.entries, payments.amount_minor.label("asked_minor"))
-        .join(look.tables.payments, of_entry(look))
+        .join_from(look.tables.entries, look.tables.payments, of_entry(look))
         .where(payments.status == int(Status.SETTLED), entries.position <= last)
         .order_by(entries.position.desc())
         .limit(ENTRIES_MAX + 1)
