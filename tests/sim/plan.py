@@ -130,6 +130,11 @@ is upgraded once more.
 SCORING_FROM = 16_000_000
 """The first seed, for both engines, in which a service provides fraud scores for rule R28."""
 
+SETTLING_FROM = 17_000_000
+"""The first seed, for both engines, with limit rows, restrictions and instructions (protocol levels
+4 and 5) in place of rule R28.
+"""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.

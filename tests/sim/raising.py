@@ -126,3 +126,33 @@ class Raising:
     def _is_raised(self, host: Host) -> bool:
         raised = LEVEL.encode(LevelRecord(1, self.level))
         return host.core is not None and host.core.ledger.state.record(LEVEL_KEY) == raised
+
+
+class RaisingInSteps(Raising):
+    """Carries out one upgrade after another, up to the level `last`."""
+
+    def __init__(
+        self, world: World, clients: Workload, purse: Purse, level: int, last: int
+    ) -> None:
+        super().__init__(world, clients, purse, level)
+        self.last = last
+
+    def begin(self) -> None:
+        self._pursue_later()
+
+    @property
+    def missing(self) -> str:
+        return f"level {self.last} is not reached" if self.level < self.last else super().missing
+
+    def _pursue_later(self) -> None:
+        """Spread the remaining upgrades over the remaining fault phase."""
+        left_ms = max(0, self.world.plan.chaos_ms - self.world.now_ms)
+        share_ms = left_ms // (1 + 2 * (self.last - self.level))
+        self.world.at(1 + self.draw.randint(share_ms // 3, share_ms), self._pursue)
+
+    def _pursue(self) -> None:
+        if self.level < self.last and any(map(self._is_raised, self.world.honest)):
+            self.level, self._until_ms = self.level + 1, -1
+            self._pursue_later()
+        else:
+            super()._pursue()

@@ -6,7 +6,7 @@ resolved (I14).
 
 import traceback
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from random import Random
 from unittest.mock import patch
@@ -32,6 +32,7 @@ from tests.sim.changing import Changing
 from tests.sim.checkers import Violation, hold
 from tests.sim.checkers.absences import check_absences
 from tests.sim.checkers.ballots import Ballots
+from tests.sim.checkers.controls import Controls
 from tests.sim.checkers.epochs import BallotsByEpoch
 from tests.sim.crypto import Purse
 from tests.sim.disk import SimStore
@@ -42,12 +43,14 @@ from tests.sim.plan import (
     RAISING_FROM,
     SCORING_FROM,
     SET_BACK,
+    SETTLING_FROM,
     WAITING_FROM,
     Engine,
     Plan,
     plan_of,
 )
-from tests.sim.raising import Raising
+from tests.sim.raising import Raising, RaisingInSteps
+from tests.sim.settling import Settling
 from tests.sim.tending import Tending
 from tests.sim.workload import Attempt, Workload
 from tests.sim.world import OBSERVER, Host, MakeReplica, World
@@ -56,6 +59,9 @@ CALM_MS = 2_500
 """How long the network must run without a view change after it has recovered."""
 
 OPEN = "admitted transactions are open"
+
+WORKLOADS = {SETTLING_FROM: Settling}
+"""The workloads of protocol level 4 and later, by their first seed in ascending order."""
 
 RECEIPTS_SAMPLED = 6
 ABSENCES_ASKED = 12
@@ -82,6 +88,8 @@ class Result:
     cause: str = ""
     scored: dict[str, int] = field(default_factory=dict)
     """How often each fraud scoring case occurred."""
+    outcomes: dict[str, int] = field(default_factory=dict)
+    """From `SETTLING_FROM` on, how often each kind of transaction had each outcome."""
 
 
 class Play:
@@ -105,7 +113,9 @@ class Play:
             self.raising = Raising(self.world, self.clients, self.purse, waiting.LEVEL + 1)
             draw = Random(f"waiting/{plan.engine}/{plan.seed}")
             self.clients.waiting = people = waiting.Waiting(self.clients, draw)
-            if plan.seed >= SCORING_FROM:
+            if plan.seed >= SETTLING_FROM:
+                self._add_settling(people)
+            elif plan.seed >= SCORING_FROM:
                 self.world.chain.scores = scores = scoring.first_scores(self.world.genesis)
                 draw = Random(f"scores/{plan.engine}/{plan.seed}")
                 self.clients.waiting = scoring.Scoring(self.world, people, scores, draw)
@@ -120,6 +130,15 @@ class Play:
                 self.world.genesis,
                 self._far_future,
             )
+
+    def _add_settling(self, holds: waiting.Waiting) -> None:
+        plan, kind = self.plan, settling_of(self.plan.seed)
+        levels = kind.first_level(plan.seed) + 1, kind.last_level + 1
+        self.raising = RaisingInSteps(self.world, self.clients, self.purse, *levels)
+        self.world.chain.controls = Controls()
+        self.clients.waiting = kind(
+            self.world, holds, Random(f"settling/{plan.engine}/{plan.seed}")
+        )
 
     # -- what clients see --------------------------------------------------------------------------
 
@@ -438,9 +457,22 @@ def run_seed(
     and never raised.
     """
     plan = plan or plan_of(seed, engine)
-    founded = scoring.founded if plan.seed >= SCORING_FROM else waiting.founded
-    with waiting.at_level_3(founded) if plan.seed >= WAITING_FROM else nullcontext():
+    with _network_of(plan.seed):
         return _played(Play(plan, make_replica, told), seed)
+
+
+def settling_of(seed: int) -> type[Settling]:
+    """Return the workload of a seed at or above `SETTLING_FROM`."""
+    return next(kind for first, kind in reversed(WORKLOADS.items()) if seed >= first)
+
+
+def _network_of(seed: int) -> AbstractContextManager[object]:
+    """Return a context in which networks start at the seed's protocol level."""
+    if seed >= SETTLING_FROM:
+        return settling_of(seed).network(seed)
+    if seed >= WAITING_FROM:
+        return waiting.at_level(scoring.founded if seed >= SCORING_FROM else waiting.founded)
+    return nullcontext()
 
 
 def _played(play: Play, seed: int) -> Result:
@@ -476,4 +508,5 @@ def _played(play: Play, seed: int) -> Result:
         tuple(world.story or ()),
         cause,
         {} if world.chain.scores is None else dict(world.chain.scores.seen),
+        {} if world.chain.controls is None else dict(world.chain.controls.seen),
     )

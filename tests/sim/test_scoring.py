@@ -9,8 +9,7 @@ import pytest
 from tallystick.contracts import fraud_score, holds
 from tallystick.contracts.roles import holder_of
 from tallystick.contracts.state import WorkingSet
-from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
-from tallystick.network.wire.transactions import Subject
+from tallystick.network.proofs.hold_records import ATTESTED_RECORD, attested_key
 from tests.sim.plan import SCORING_FROM, Engine
 from tests.sim.run import run_seed
 from tests.sim.test_seeds import broken
@@ -46,17 +45,17 @@ def test_every_case_happens_and_every_invariant_holds(
     assert sum((Counter(each.scored) for each in results), Counter[str]()).keys() == CASES
 
 
-def for_ever(working: WorkingSet, _: Subject, payment: bytes) -> AttestedRecord | None:
+def for_ever(working: WorkingSet, payment: bytes) -> int | None:
     """A planted bug that treats an expired attestation as valid until it is removed."""
     service = holder_of(working, "score") or b""
     stored = working.record(attested_key(service, payment))
-    return None if stored is None else ATTESTED_RECORD.decode(stored)
+    return None if stored is None else ATTESTED_RECORD.decode(stored).value
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("module", "name", "planted"),
-    [(fraud_score, "attested", for_ever), (fraud_score, "attested", lambda *_: None), (holds, "ATTESTS", b"?")],
+    [(fraud_score, "network_score", for_ever), (fraud_score, "network_score", lambda *_: None), (holds, "ATTESTS", b"?")],
     ids=["counts for ever", "is never read", "is never dropped"],
 )  # fmt: skip
 def test_a_statement_that_is_treated_wrongly_is_found(

@@ -33,6 +33,7 @@ from tests.sim.plan import (
     SCORING_FROM,
     SET_BACK,
     SETTING_BACK,
+    SETTLING_FROM,
     SHAPES,
     UPKEEP_FROM,
     WAITING_FROM,
@@ -102,6 +103,8 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(WAITING_FROM + 50, WAITING_FROM + 150)),
     ("pbft", range(SCORING_FROM, SCORING_FROM + 25)),
     ("raft", range(SCORING_FROM, SCORING_FROM + 25)),
+    ("pbft", range(SETTLING_FROM, SETTLING_FROM + 50)),
+    ("raft", range(SETTLING_FROM, SETTLING_FROM + 50)),
 ]
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
 

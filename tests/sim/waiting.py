@@ -65,17 +65,17 @@ def founded(genesis: Genesis) -> BlockResult:
     return first
 
 
-def at_level_3(first: Callable[[Genesis], BlockResult] = founded) -> ExitStack:
-    """Return a context in which `first` creates networks at protocol level 3, and a level 4 with no
-    changes exists.
+def at_level(first: Callable[[Genesis], BlockResult] = founded, last: int = LEVEL) -> ExitStack:
+    """Return a context in which `first` creates networks, and the protocol level after `last` has
+    no changes.
     """
-    following = replace(LEVELS[LEVEL], number=LEVEL + 1)
-    kinds = state_machine._EXECUTED_BY[LEVEL]
+    following = replace(LEVELS[last], number=last + 1)
+    kinds = state_machine._EXECUTED_BY[last]
     stack = ExitStack()
     stack.enter_context(patch.object(ledger, "first_state", first))
-    stack.enter_context(patch.object(state_loader, "NEWEST", LEVEL + 1))
-    stack.enter_context(patch.dict(LEVELS, {LEVEL + 1: following}))
-    stack.enter_context(patch.dict(state_machine._EXECUTED_BY, {LEVEL + 1: kinds}))
+    stack.enter_context(patch.object(state_loader, "NEWEST", last + 1))
+    stack.enter_context(patch.dict(LEVELS, {last + 1: following}))
+    stack.enter_context(patch.dict(state_machine._EXECUTED_BY, {last + 1: kinds}))
     return stack
 
 

@@ -13,17 +13,20 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
+from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.network.wire.transactions import Issue, Payment, Transaction, Transfer
+from tallystick.network.wire.transactions import Instruction, Payment, Transaction
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
 from tests.sim.checkers import Violation, hold
+from tests.sim.checkers.controls import Controls
 from tests.sim.checkers.epochs import Epochs
+from tests.sim.checkers.legs import balances_named, movements_of
 from tests.sim.checkers.scores import Scores
 
 BODY_ONLY = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
@@ -49,8 +52,10 @@ class Model:
     """Maps each body id to its (height, index)."""
     places: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """Maps each digest consumed by its owner to its (height, index)."""
-    waiting: dict[bytes, Payment] = field(default_factory=dict)
-    """Held payments, whose funds are reserved, by digest."""
+    waiting: dict[bytes, Payment | Instruction] = field(default_factory=dict)
+    """Pending payments, whose funds are reserved, by digest."""
+    pending_ids: dict[bytes, int] = field(default_factory=dict)
+    """Maps account ‖ id of each instruction that was pending to the last time it is in use."""
     ended: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """Maps the digest of each formerly held payment to the position of its final outcome."""
     refused: dict[bytes, int] = field(default_factory=dict)
@@ -76,29 +81,40 @@ class Model:
         hold(outcome.digest not in self.places, "I8", f"a digest was consumed twice, at {place}")
         self.settled_ids[key], self.settled_ms[key] = outcome.digest, time_ms
         self.places[outcome.digest] = place
+        in_use = time_ms <= self.pending_ids.get(key, -1)
+        hold(not in_use, "I8", f"the id of a pending instruction was used again, at {place}")
         if outcome.status == Status.SETTLED:
             self._move(transaction)
         elif not outcome.final:
-            if not isinstance(transaction, Payment):
+            if not isinstance(transaction, Payment | Instruction):
                 raise Violation("I8", f"what is no payment waits, at {place}")
             self.waiting[outcome.digest] = transaction
-            self._add(transaction.account, transaction.asset, -transaction.amount_minor)
+            if isinstance(transaction, Instruction):
+                self.pending_ids[key] = TIME_MS_MAX
+            for each in movements_of(transaction):
+                self._add(each.debtor, each.asset, -each.amount_minor)
 
-    def end(self, outcome: Outcome, time_ms: int) -> Payment:
-        """Apply the final outcome of a payment held in an earlier block: pay or return its reserved
-        funds.
-        """
+    def end(self, outcome: Outcome, time_ms: int) -> Payment | Instruction:
+        """Apply the final outcome of a pending payment: pay or return its reserved funds."""
         place = outcome.height, outcome.index
         waits = outcome.digest in self.waiting
         hold(waits and outcome.final, "I8", f"what does not wait ended, at {place}")
         payment = self.waiting.pop(outcome.digest)
-        hold(self.places[outcome.digest][0] < outcome.height, "I8", f"it ended in its own block, at {place}")  # fmt: skip
-        late = payment.valid_until_ms < time_ms
+        if isinstance(payment, Instruction):
+            late = payment.settle_by_ms < time_ms
+            self.pending_ids[payment.account + payment.id] = time_ms + self.reserved_ms
+        else:
+            hold(self.places[outcome.digest][0] < outcome.height, "I8", f"it ended in its own block, at {place}")  # fmt: skip
+            late = payment.valid_until_ms < time_ms
         hold(late == (outcome.cause == Cause.LAPSED), "I8", f"it ended too late or too soon, at {place}")  # fmt: skip
         self.ended[outcome.digest] = place
-        settled = outcome.status == Status.SETTLED
-        paid = payment.creditor if settled else payment.account
-        self._add(paid, payment.asset, payment.amount_minor)
+        for each in movements_of(payment):
+            paid_minor = each.amount_minor if outcome.status == Status.SETTLED else 0
+            if isinstance(outcome, Outcome2) and outcome.cause == Cause.POSTED:
+                (paid_minor,) = outcome.moved_minor
+                hold(paid_minor <= each.amount_minor, "I7", f"too much was captured, at {place}")
+            self._add(each.creditor, each.asset, paid_minor)
+            self._add(each.debtor, each.asset, each.amount_minor - paid_minor)
         return payment
 
     def began_at(self, height: int, index: int) -> int | None:
@@ -114,19 +130,14 @@ class Model:
         self.balances[account, code] = balance
 
     def _move(self, transaction: Transaction) -> None:
-        balances = self.balances
-        if not isinstance(transaction, Issue | Transfer | Payment):
-            return
-        code, amount = transaction.asset, transaction.amount_minor
-        if isinstance(transaction, Issue):
-            self.issued[code] = self.issued.get(code, 0) + amount
-        else:
-            left = balances.get((transaction.account, code), 0) - amount
-            hold(left >= 0, "I7", "an unfunded payment settled")
-            balances[transaction.account, code] = left
-        balances[transaction.creditor, code] = (
-            balances.get((transaction.creditor, code), 0) + amount
-        )
+        for debtor, creditor, code, amount in movements_of(transaction):
+            for name, change in ((debtor, -amount), (creditor, amount)):
+                if name:
+                    left = self.balances.get((name, code), 0) + change
+                    hold(left >= 0, "I7", "an unfunded payment settled")
+                    self.balances[name, code] = left
+                else:
+                    self.issued[code] = self.issued.get(code, 0) - change
 
 
 @dataclass(slots=True)
@@ -147,6 +158,8 @@ class Chain:
     on_outcome: OnOutcome | None = None
     scores: Scores | None = None
     """The fraud score checker, if the run has a scoring service."""
+    controls: Controls | None = None
+    """The checker of limits, restrictions and deals, if the run has them."""
     seen: dict[str, int] = field(default_factory=dict)
     """The height at which each host was last checked."""
     _touched: dict[int, set[tuple[bytes, str]]] = field(default_factory=dict)
@@ -270,27 +283,31 @@ class Chain:
             transaction = decode(raw)
             self.model.apply(transaction, raw, outcome, record.header.time_ms)
             played.append((transaction, outcome))
-            if isinstance(transaction, Transfer | Issue | Payment):
-                touched.add((transaction.account, transaction.asset))
-                touched.add((transaction.creditor, transaction.asset))
+            touched.update(balances_named(transaction))
             if self.on_outcome is not None:
                 self.on_outcome(height, transaction, outcome)
+        ended: list[tuple[Transaction, Outcome]] = []
         for leaf in record.outcomes[count:]:
             outcome = OUTCOME.decode(leaf)
             payment = self.model.end(outcome, record.header.time_ms)
-            touched |= {(payment.account, payment.asset), (payment.creditor, payment.asset)}
+            ended.append((payment, outcome))
+            touched.update(balances_named(payment))
             if self.on_outcome is not None:
                 self.on_outcome(height, payment, outcome)
         self._fits(height, [transaction for transaction, _ in played])
         self.epochs.played(height, record, played)
         if self.scores is not None:
             self.scores.played(record, played)
+        if self.controls is not None:
+            hold(len(ended) <= self.parameters.block_transactions_max, "I15", f"block {height} ends {len(ended)} payments")  # fmt: skip
+            self.controls.played(played + ended)
         self._touched[height] = touched
         held: dict[str, int] = {}
         for (_, code), amount in self.model.balances.items():
             held[code] = held.get(code, 0) + amount
         for payment in self.model.waiting.values():
-            held[payment.asset] = held.get(payment.asset, 0) + payment.amount_minor
+            for each in movements_of(payment):
+                held[each.asset] = held.get(each.asset, 0) + each.amount_minor
         issued = {code: amount for code, amount in self.model.issued.items() if amount}
         hold(
             {code: amount for code, amount in held.items() if amount} == issued,

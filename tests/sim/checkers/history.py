@@ -19,6 +19,7 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.ledger.ledger import Ledger
 from tests.sim.checkers import hold
 from tests.sim.checkers.chain import Model
+from tests.sim.checkers.legs import balances_named
 from tests.sim.histories import REFUSED, Operation
 
 Place = tuple[int, int]
@@ -68,10 +69,7 @@ class History:
         """Record a transaction that the model has just applied."""
         self.final_at[height, outcome.index] = moment
         self.calls[height, outcome.index] = (_call(transaction), _answer(outcome))
-        if not isinstance(transaction, Transfer | Issue | Payment):
-            return
-        for account in (transaction.account, transaction.creditor):
-            place = (bytes(account), transaction.asset)
+        for place in balances_named(transaction):
             line = self._shown.setdefault(place, [])
             if line and line[-1][0] == height:
                 line.pop()

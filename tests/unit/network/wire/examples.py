@@ -16,14 +16,19 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId, PaymentId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
 from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
     SUITE_SECP256K1_EIP712,
     ActivateSpare,
     Appoint,
     Attest,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
+    Instruction,
     Issue,
+    Leg,
+    LinkCustomer,
     NewAsset,
     NewLimit,
     NewRole,
@@ -33,13 +38,24 @@ from tallystick.network.wire.transactions import (
     Priority,
     RaiseLevel,
     Ready,
+    Redeem,
     ReplaceKeys,
+    Resolve,
+    Restrict,
     Ruling,
+    Seize,
     Subject,
     Transaction,
     Transfer,
     TwoAbove,
     Witness,
+)
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tallystick.network.wire.transactions.queues import (
+    BusinessDay,
+    ExtendDay,
+    ManageQueue,
+    SetCalendar,
 )
 
 CHAIN = 1_234_567_890
@@ -210,6 +226,59 @@ def appoint() -> Appoint:
     return Appoint(*_COMMON, deciders, above, b"\x55" * 32)
 
 
+_HOLDER, _PAYEE = AccountId(b"\x12" * 20), AccountId(b"\x44" * 20)
+
+
+def change_policy() -> ChangePolicy:
+    rows = (LimitRow(1, 4, True, 15_000, 3, visible=True), LimitRow(6, 0, False, 7_000, 2, 1, 250))
+    sets = (LimitSet("GBP", 1, NO_ACCOUNT, rows, bytes(32)), LimitSet("USD", 2, NO_ACCOUNT, (), b"\x55" * 32))  # fmt: skip
+    older = change()
+    return ChangePolicy(*_COMMON, False, older.limits, older.tiers, older.assets, older.roles, sets)
+
+
+def link_customer() -> LinkCustomer:
+    return LinkCustomer(*_COMMON, b"\xc1" * 32, (_HOLDER, _PAYEE))
+
+
+def restrict() -> Restrict:
+    return Restrict(*_COMMON, _HOLDER, False, True, b"\x0d" * 32, 18, 1, "USD", 12_550)
+
+
+def seize() -> Seize:
+    return Seize(
+        *_COMMON, _HOLDER, _PAYEE, "USD", 12_550, True, b"\x0d" * 32, AccountId(b"\x13" * 20)
+    )
+
+
+def instruction() -> Instruction:
+    legs = (Leg(_COMMON[2], _PAYEE, "USD", 99_850_000), Leg(_PAYEE, _COMMON[2], "BOND27", 1_000))
+    return Instruction(*_COMMON, legs, 1_700_086_400_000, b"\xc0" * 32)
+
+
+def resolve() -> Resolve:
+    return Resolve(*_COMMON, _HOLDER, b"\x23" * 32, b"\x77" * 32, 4, "USD", 9_500)
+
+
+def redeem() -> Redeem:
+    return Redeem(*_COMMON, "EUR", 10**12)
+
+
+_CLOSING_MS = 1_699_977_600_000, 1_699_981_200_000, 1_699_983_900_000
+
+
+def manage_queue() -> ManageQueue:
+    return ManageQueue(*_COMMON, _HOLDER, b"\x23" * 32, b"\x77" * 32, 1, 2)
+
+
+def set_calendar() -> SetCalendar:
+    day = BusinessDay(2023_11_14, 1_699_941_600_000, *_CLOSING_MS)
+    return SetCalendar(*_COMMON, "EUR", (day,), b"\x55" * 32)
+
+
+def extend_day() -> ExtendDay:
+    return ExtendDay(*_COMMON, "EUR", 2023_11_14, *_CLOSING_MS, _HOLDER)
+
+
 @cache
 def checkpoint_key(member: int) -> CheckpointKey:
     """Return a validator's checkpoint key with its proof of possession, derived from the
@@ -236,6 +305,16 @@ EVERY_KIND: tuple[Transaction, ...] = (
     decide(),
     attest(),
     appoint(),
+    change_policy(),
+    link_customer(),
+    restrict(),
+    seize(),
+    instruction(),
+    resolve(),
+    redeem(),
+    manage_queue(),
+    set_calendar(),
+    extend_day(),
 )
 
 

@@ -1,6 +1,7 @@
 """Hypothesis strategies for every transaction type, including the extreme values of each field."""
 
 from hypothesis import strategies as st
+from msgspec.structs import asdict
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId, PaymentId
@@ -11,8 +12,12 @@ from tallystick.network.wire.transactions import (
     Attest,
     Change,
     ChangeMembers,
+    ChangePolicy,
     Decide,
+    Instruction,
     Issue,
+    Leg,
+    LinkCustomer,
     NewAsset,
     NewLimit,
     NewRole,
@@ -21,11 +26,22 @@ from tallystick.network.wire.transactions import (
     Payment,
     RaiseLevel,
     Ready,
+    Redeem,
     ReplaceKeys,
+    Resolve,
+    Restrict,
+    Seize,
     Transaction,
     Transfer,
     TwoAbove,
     Witness,
+)
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tallystick.network.wire.transactions.queues import (
+    BusinessDay,
+    ExtendDay,
+    ManageQueue,
+    SetCalendar,
 )
 
 
@@ -168,6 +184,101 @@ APPOINTMENTS: st.SearchStrategy[Appoint] = st.builds(
     ),
     replaces=exactly(32),
 )
+QUANTITIES = between(0, bounds.AMOUNT_MINOR_MAX)
+_MONEY = {"asset": ASSETS, "amount_minor": AMOUNTS}
+_GROUNDS = {"holder": ACCOUNTS, "by_authority": st.booleans(), "reference": exactly(32)}
+LIMIT_ROWS = st.builds(
+    LimitRow,
+    measure=between(1, 49),
+    period=between(0, 4),
+    per_customer=st.booleans(),
+    threshold=QUANTITIES,
+    action=between(1, 3),
+    if_missing=between(0, 3),
+    wait_ms=between(0, bounds.ASSESSMENT_WAIT_MS_MAX),
+    visible=st.booleans(),
+)
+LIMIT_SETS = st.builds(
+    LimitSet,
+    ASSETS,
+    between(0, 3),
+    ACCOUNTS,
+    st.lists(LIMIT_ROWS, max_size=_FEW).map(tuple),
+    exactly(32),
+)
+
+
+def _with_sets(change: Change, for_bank: bool, sets: list[LimitSet]) -> ChangePolicy:
+    return ChangePolicy(**asdict(change), for_bank=for_bank, limit_sets=tuple(sets))
+
+
+POLICIES = st.builds(_with_sets, DECISIONS, st.booleans(), st.lists(LIMIT_SETS, max_size=_FEW))
+LINKS: st.SearchStrategy[LinkCustomer] = st.builds(
+    LinkCustomer,
+    **_COMMON,
+    customer=exactly(32),
+    holders=st.lists(ACCOUNTS, min_size=1, max_size=_FEW).map(tuple),
+)
+RESTRICTIONS: st.SearchStrategy[Restrict] = st.builds(
+    Restrict,
+    **_COMMON,
+    **_GROUNDS,
+    whole_customer=st.booleans(),
+    add=between(0, 31),
+    lift=between(0, 31),
+    asset=st.just("") | ASSETS,
+    amount_minor=QUANTITIES,
+)
+SEIZURES: st.SearchStrategy[Seize] = st.builds(
+    Seize, **_COMMON, **_GROUNDS, **_MONEY, creditor=ACCOUNTS, cosigner=ACCOUNTS
+)
+LEGS = st.builds(Leg, ACCOUNTS, ACCOUNTS, ASSETS, AMOUNTS)
+INSTRUCTIONS: st.SearchStrategy[Instruction] = st.builds(
+    Instruction,
+    **_COMMON,
+    legs=st.lists(LEGS, min_size=1, max_size=_FEW).map(tuple),
+    settle_by_ms=TIMES,
+    request=exactly(32),
+    capturer=ACCOUNTS,
+    options=between(0, 7),
+    priority=between(0, 2),
+    earliest_ms=TIMES,
+)
+RESOLUTIONS: st.SearchStrategy[Resolve] = st.builds(
+    Resolve,
+    **_COMMON,
+    **_MONEY,
+    payer=ACCOUNTS,
+    payment_id=exactly(32),
+    payment=exactly(32),
+    action=between(1, 5),
+)
+REDEMPTIONS: st.SearchStrategy[Redeem] = st.builds(Redeem, **_COMMON, **_MONEY)
+REORDERINGS: st.SearchStrategy[ManageQueue] = st.builds(
+    ManageQueue,
+    **_COMMON,
+    payer=ACCOUNTS,
+    payment_id=exactly(32),
+    payment=exactly(32),
+    action=between(1, 3),
+    priority=between(0, 2),
+)
+_CLOSING = {
+    "date": between(1970_01_01, 9999_12_31),
+    "customer_cutoff_ms": TIMES,
+    "interbank_cutoff_ms": TIMES,
+    "close_ms": TIMES,
+}
+CALENDARS: st.SearchStrategy[SetCalendar] = st.builds(
+    SetCalendar,
+    **_COMMON,
+    asset=ASSETS,
+    days=st.lists(st.builds(BusinessDay, open_ms=TIMES, **_CLOSING), max_size=_FEW).map(tuple),
+    replaces=exactly(32),
+)
+EXTENSIONS: st.SearchStrategy[ExtendDay] = st.builds(
+    ExtendDay, **_COMMON, **_CLOSING, asset=ASSETS, cosigner=ACCOUNTS
+)
 TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     OPENINGS,
     ISSUES,
@@ -181,4 +292,14 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     RULINGS,
     ATTESTATIONS,
     APPOINTMENTS,
+    POLICIES,
+    LINKS,
+    RESTRICTIONS,
+    SEIZURES,
+    INSTRUCTIONS,
+    RESOLUTIONS,
+    REDEMPTIONS,
+    REORDERINGS,
+    CALENDARS,
+    EXTENSIONS,
 )

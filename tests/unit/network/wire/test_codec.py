@@ -16,7 +16,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import GENESIS, genesis_from_json
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Transaction, Witness
+from tallystick.network.wire.transactions import KINDS, Transaction, Witness
 from tallystick.network.wire.transactions.codec import body_id, decode, encode, kind_of
 from tests.unit.network.wire.examples import EVERY_KIND, issue, opening, transfer
 from tests.unit.network.wire.strategies import TRANSACTIONS
@@ -250,4 +250,5 @@ def test_a_body_id_covers_the_signatures_and_is_a_leaf_hash() -> None:
 
 
 def test_kinds_have_their_numbers_for_ever() -> None:
-    assert [kind_of(each) for each in EVERY_KIND] == list(range(1, 13))
+    assert [kind_of(each) for each in EVERY_KIND] == [*range(1, 13), *range(14, 24)]
+    assert {type(each) for each in EVERY_KIND} == set(KINDS)

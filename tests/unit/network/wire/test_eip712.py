@@ -50,6 +50,8 @@ UNSIGNED = {"chain", "attestations", "witnesses"}
 
 
 def other_values(value: Any) -> Any:
+    if isinstance(value, bool):
+        return not value
     if isinstance(value, int):
         return value + 1
     if isinstance(value, str):

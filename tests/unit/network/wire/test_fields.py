@@ -13,7 +13,16 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.field_checks import field_fault
-from tests.unit.network.wire.examples import EVERY_KIND, activate_spare, change_members
+from tests.unit.network.wire.examples import (
+    EVERY_KIND,
+    activate_spare,
+    change_members,
+    change_policy,
+    instruction,
+    link_customer,
+    restrict,
+    seize,
+)
 
 CHANGE = change_members()
 JOINS = CHANGE.joining[0]
@@ -94,3 +103,45 @@ def test_the_longest_change_fits_a_transaction_and_one_more_entry_does_not_decod
         with pytest.raises(Refused) as caught:
             decode(encode(over))
         assert caught.value.reason is RejectReason.MALFORMED
+
+
+POLICY, LINK, ORDER, DEAL = change_policy(), link_customer(), restrict(), instruction()
+OWN, THEIRS = DEAL.legs
+SINGLE, THIRD = replace(DEAL, legs=(OWN,)), LINK.holders[0]
+BANKS = replace(POLICY, for_bank=True, limits=(), tiers=(), assets=())
+
+
+@pytest.mark.parametrize(
+    ("bad", "message"),
+    [
+        (replace(POLICY, limit_sets=POLICY.limit_sets[::-1]), "unique and sorted"),
+        (replace(POLICY, limit_sets=POLICY.limit_sets[:1] * 2), "unique and sorted"),
+        (replace(POLICY, for_bank=True), "only its own limit rows"),
+        (replace(BANKS, roles=(), limit_sets=()), "no limit rows and no roles"),
+        (replace(BANKS, limit_sets=(replace(POLICY.limit_sets[0], holder=THIRD),)), "tier must be 0"),
+        (replace(POLICY, limit_sets=(replace(POLICY.limit_sets[0], tier=0, holder=THIRD),)), "only a bank"),
+        (replace(LINK, customer=bytes(32)), "all zeros"),
+        (replace(LINK, holders=(THIRD, THIRD)), "unique and sorted"),
+        (replace(ORDER, reference=bytes(32)), "hash of its order"),
+        (replace(seize(), reference=bytes(32)), "hash of its order"),
+        (replace(ORDER, lift=2), "cannot do both"),
+        (replace(ORDER, add=0, lift=0), "at least one flag"),
+        (replace(ORDER, add=2), "if, and only if"),
+        (replace(ORDER, amount_minor=0), "if, and only if"),
+        (replace(ORDER, whole_customer=True), "not on a customer"),
+        (replace(DEAL, legs=(THEIRS,)), "the sender must pay"),
+        (replace(DEAL, legs=(OWN, THEIRS, replace(OWN, debtor=THIRD, asset="EUR"))), "at most one other"),
+        (replace(DEAL, legs=(OWN, OWN)), "appears twice"),
+        (replace(DEAL, legs=(OWN, replace(OWN, creditor=THIRD, amount_minor=2**63 - 1))), "largest amount"),
+        (replace(DEAL, capturer=THIRD), "exactly one leg"),
+        (replace(SINGLE, capturer=DEAL.account), "its own authorization"),
+        (replace(DEAL, request=bytes(32)), "must have a name"),
+        (replace(DEAL, options=1), "cannot also be held"),
+        (replace(DEAL, legs=(OWN, replace(OWN, creditor=THIRD)), options=2), "exactly one leg"),
+        (replace(SINGLE, earliest_ms=1), "earliest_ms"),
+        (replace(SINGLE, options=1, settle_by_ms=0), "must have a settle_by_ms"),
+        (replace(DEAL, settle_by_ms=DEAL.valid_until_ms + 30 * 86_400_000 + 1), "30 days"),
+    ],
+)  # fmt: skip
+def test_inconsistent_controls_and_instructions_are_refused(bad: Transaction, message: str) -> None:
+    assert message in (field_fault(bad) or "")

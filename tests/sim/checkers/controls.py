@@ -1,0 +1,109 @@
+"""Checks limits, restrictions and deals against a model that only reads outcomes (I7, I8, I10).
+
+- No payment is accepted beyond a daily limit that rejects.
+- No money leaves an account whose debits are stopped, or reaches one whose credits are.
+- Both sides of a deal settle in one block, and at most once.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from tallystick.network.proofs.receipts import Cause, Outcome, Status
+from tallystick.network.wire.reason_codes import BY_NUMBER
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    ChangePolicy,
+    Instruction,
+    Issue,
+    LinkCustomer,
+    OpenAccount,
+    Redeem,
+    Restrict,
+    Seize,
+    Transaction,
+)
+from tallystick.network.wire.transactions.controls import LimitSet
+from tests.sim.checkers import hold
+from tests.sim.checkers.legs import movements_of
+
+STOPS_DEBITS, STOPS_CREDITS = 2 | 8, 4 | 8
+SENT_AMOUNT, DAY, REJECT = 1, 2, 3
+
+
+@dataclass(slots=True)
+class Controls:
+    banks: dict[bytes, bytes] = field(default_factory=dict)
+    """Maps each customer account, all of which are in one tier, to its bank's root account."""
+    customers: dict[bytes, bytes] = field(default_factory=dict)
+    """Maps each linked account to its bank's root account and its pseudonym."""
+    flags: dict[tuple[bytes, bool, bytes], int] = field(default_factory=dict)
+    """The restrictions, by (account or customer, whether by the authority, reference)."""
+    sets: dict[tuple[bytes, bytes], tuple[LimitSet, Counter[bytes]]] = field(default_factory=dict)
+    """Maps (bank or empty, holder) to a limit set and what each account has sent under it."""
+    deals: set[tuple[bytes, int]] = field(default_factory=set)
+    """The name and deadline of each settled deal."""
+    seen: Counter[str] = field(default_factory=Counter)
+    """How often each kind of transaction had each outcome."""
+
+    def played(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
+        """Check a block's outcomes, including those without a transaction."""
+        before, sides = (dict(self.flags), dict(self.customers)), Counter[tuple[bytes, int]]()
+        for sent, outcome in outcomes:
+            settled, later = outcome.status == Status.SETTLED, outcome.cause != Cause.TRANSACTION
+            code = BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
+            self.seen[f"{type(sent).__name__} {'ends ' * later}{code}"] += 1
+            if not later and (settled or not outcome.final):
+                self._within_limits(sent)
+            # A later outcome was decided at some point of the block, so its position says nothing.
+            if settled and not (later and before != (self.flags, self.customers)):
+                self._unrestricted(sent)
+            if settled:
+                self._apply(sent, outcome)
+            if (
+                settled
+                and isinstance(sent, Instruction)
+                and len(movements_of(sent)) < len(sent.legs)
+            ):
+                sides[sent.request, sent.settle_by_ms] += 1
+        hold(set(sides.values()) <= {2}, "I7", "one side of a deal settled without the other")
+        hold(self.deals.isdisjoint(sides), "I8", "a deal settled twice")
+        self.deals.update(sides)
+
+    def _restricted(self, name: bytes, mask: int) -> bool:
+        targets = name, self.customers.get(name)
+        return any(flags & mask for key, flags in self.flags.items() if key[0] in targets)
+
+    def _unrestricted(self, sent: Transaction) -> None:
+        for each in () if isinstance(sent, Seize) else movements_of(sent):
+            hold(not self._restricted(each.debtor, STOPS_DEBITS), "I10", "a frozen account paid")
+            hold(not self._restricted(each.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
+
+    def _within_limits(self, sent: Transaction) -> None:
+        payer = sent.account
+        if isinstance(sent, Issue | Seize | Redeem) or payer not in self.banks:
+            return
+        bank, customer = self.banks[payer], self.customers.get(payer)
+        group = [name for name, each in self.customers.items() if each == customer] or [payer]
+        for key in self.sets.keys() & {(b"", NO_ACCOUNT), (bank, NO_ACCOUNT), (bank, payer)}:
+            limits, totals = self.sets[key]
+            amount = sum(e.amount_minor for e in movements_of(sent) if e.asset == limits.asset)
+            totals[payer] += amount
+            for row in limits.rows if amount else ():
+                if (row.measure, row.period, row.action) == (SENT_AMOUNT, DAY, REJECT):
+                    total = sum(totals[name] for name in (group if row.per_customer else [payer]))
+                    hold(total <= row.threshold, "I10", "a payment was accepted beyond a limit")
+
+    def _apply(self, sent: Transaction, outcome: Outcome) -> None:
+        bank = self.banks.get(sent.account, sent.account)
+        if isinstance(sent, OpenAccount):
+            self.banks[outcome.opened] = bank
+        elif isinstance(sent, LinkCustomer):
+            self.customers |= dict.fromkeys(sent.holders, bank + sent.customer)
+        elif isinstance(sent, Restrict):
+            target = self.customers[sent.holder] if sent.whole_customer else sent.holder
+            key = target, sent.by_authority, sent.reference
+            self.flags[key] = (self.flags.get(key, 0) | sent.add) & ~sent.lift
+        elif isinstance(sent, ChangePolicy):
+            for each in sent.limit_sets:
+                self.sets[bank if sent.for_bank else b"", each.holder] = each, Counter()

@@ -1,0 +1,58 @@
+"""Tests that controls and instructions survive faults, and that the checkers find planted bugs."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+import pytest
+
+from tallystick.contracts import clearance
+from tallystick.contracts.aml import profile
+from tests.sim.plan import SETTLING_FROM, Engine
+from tests.sim.run import run_seed
+from tests.sim.test_seeds import broken
+
+CASES = {
+    "Instruction SETTLED",
+    "Instruction AWAITING_CAPTURE",
+    "Instruction AWAITING_COUNTERPARTY",
+    "Instruction DECLINED",
+    "Instruction ends SETTLED",
+    "ChangePolicy SETTLED",
+    "LinkCustomer SETTLED",
+    "Restrict SETTLED",
+    "Redeem SETTLED",
+    "Transfer ID_TAKEN",
+}
+
+
+@pytest.mark.parametrize(
+    ("engine", "numbers"),
+    [
+        ("pbft", (6,)),
+        ("raft", (12,)),
+        pytest.param("pbft", range(8), marks=pytest.mark.campaign),
+        pytest.param("raft", range(8), marks=pytest.mark.campaign),
+    ],
+)
+def test_every_case_happens_and_every_invariant_holds(
+    engine: Engine, numbers: Sequence[int]
+) -> None:
+    results = [run_seed(SETTLING_FROM + number, engine=engine) for number in numbers]
+    assert broken(results, engine) == []
+    assert not CASES - sum((Counter(each.outcomes) for each in results), Counter[str]()).keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "name", "planted", "message"),
+    [
+        (clearance, "STOPS_DEBITS", 0, "a frozen account paid"),
+        (profile.Profile, "total", lambda *_: lambda _: 0, "a payment was accepted beyond a limit"),
+    ],
+    ids=["a freeze is ignored", "a total is ignored"],
+)
+def test_a_planted_bug_is_found(
+    monkeypatch: pytest.MonkeyPatch, module: object, name: str, planted: object, message: str
+) -> None:
+    monkeypatch.setattr(module, name, planted)
+    assert str(run_seed(SETTLING_FROM + 20, engine="raft").violation) == f"I10: {message}"
