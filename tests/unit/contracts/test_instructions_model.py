@@ -40,6 +40,7 @@ class Run:
         """The instructions that the block ends: each with its label and any captured amount."""
         self.deals: list[Deal] = []
         self.frozen: set[bytes] = set()
+        self.retries = 0
 
     def post(self, debit: Book, credit: Book, amount: int) -> None:
         self.books[debit] -= amount
@@ -158,7 +159,8 @@ class Run:
         if not self.pending:
             return None
         sent = self.pending[at % len(self.pending)]
-        return self.s.transfer(sent.account, self.s.carol, 1, id=sent.id), "ID_TAKEN"
+        self.retries += 1  # identical bytes would make the block invalid
+        return self.s.transfer(sent.account, self.s.carol, self.retries, id=sent.id), "ID_TAKEN"
 
     def toggle_freeze(self, at: int) -> Step:
         name = self.names[at]
