@@ -26,15 +26,18 @@ from tallystick import (
     Rejected,
     Settled,
     Wallet,
+    receipt_to_bytes,
     verify_receipt,
 )
-from tallystick.errors import NotFound, NotSent, RefundTooLarge
+from tallystick.errors import NotFound, NotSent, RefundTooLarge, Untrusted
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.cli import mount
 from tallystick.wallet.core.payment_request import Share
+from tallystick.wallet.history.entries import LineAnswer, PartyAnswer
+from tallystick.wallet.history.receipt_checks import proven
 
 pytestmark = pytest.mark.slow
 
@@ -329,6 +332,16 @@ async def test_two_assets_of_one_deal_arrive_and_are_refunded_separately(
             assert (bond.amount, coupon.amount, payments.place) == (3, 7, bond.place)
         with pytest.raises(NotSent, match=r"leg \d \(3\.00 BOND27\) and leg \d \(7\.00 USD\)"):
             await other.refund(bond.place)
+        line = LineAnswer(
+            place=bond.place, time_ms=bond.time_ms, account=b.account.hex(), asset="BOND27",
+            exponent=2, moved_minor="300", balance_minor="300", amount_minor="300",
+            status="settled", id=bond.id.hex(), other=PartyAnswer(a.account.hex()), leg=bond.leg,
+            receipt=json.loads(receipt_to_bytes(bond.receipt)),
+        )  # fmt: skip
+        assert proven(other.checker, b.account, line).received
+        for lie in ({"moved_minor": "301"}, *({"leg": n} for n in range(4) if n != bond.leg)):
+            with pytest.raises(Untrusted):
+                proven(other.checker, b.account, structs.replace(line, **lie))
         assert (await other.refund(bond)).amount == 3
         assert (await other.refund(replace(coupon, receipt=None))).amount == 7
 

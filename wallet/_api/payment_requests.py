@@ -530,7 +530,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         return next((each for each in participants if self.signer.key in each.keys), None)
 
 
-def _capture_s(capture: str, within: timedelta) -> int:
+def _capture_s(capture: str, within: object) -> int:
     """Return how long an authorization lasts, in seconds, or 0 if capture is automatic."""
     if capture not in ("automatic", "manual"):
         detail = f'capture must be "automatic" or "manual", not {capture!r}'

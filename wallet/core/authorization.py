@@ -1,7 +1,7 @@
 """Authorizations: payments whose funds are reserved until the capturer takes or frees them."""
 
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
@@ -57,7 +57,7 @@ class Authorization:
     @property
     def expires(self) -> datetime:
         """The last time at which the authorization can be captured, in UTC."""
-        return datetime.fromtimestamp(self.expires_ms / 1_000, UTC)
+        return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=self.expires_ms)
 
 
 def authorization_of(outcome: Interim, signed: Instruction, terms: Terms) -> Authorization:

@@ -205,7 +205,7 @@ def _sorted_legs(given: Iterable[LegTerms]) -> tuple[DealLeg, ...]:
     return tuple(legs)
 
 
-def _leg(given: LegTerms) -> DealLeg:
+def _leg(given: object) -> DealLeg:
     if not isinstance(given, tuple | list) or len(given) != 4:
         raise _invalid("each leg must be a tuple of (payer, payee, amount, asset)")
     payer, payee, amount, asset = given

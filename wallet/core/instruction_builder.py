@@ -164,7 +164,7 @@ def resolve_id(pending: PendingKey, action: int, amount_minor: int, attempt: int
 
 
 @own_errors
-def shares_of(terms: Terms, split: Split, asset: str) -> tuple[Share, ...]:
+def shares_of(terms: Terms, split: object, asset: str) -> tuple[Share, ...]:
     """Convert a split to shares in ascending order of account, whatever order it was given in."""
     if not isinstance(split, Mapping):
         detail = f"a split must map each payee's account to an amount, not be {kind_of(split)}"
@@ -183,7 +183,7 @@ def check_leg_count(count: int) -> None:
 
 
 @own_errors
-def deadline_ms(until: datetime | timedelta, now_ms: int) -> int:
+def deadline_ms(until: object, now_ms: int) -> int:
     """Convert a time, or a duration from now, to Unix milliseconds. A naive time is local."""
     if isinstance(until, timedelta):
         return now_ms + until // timedelta(milliseconds=1)
