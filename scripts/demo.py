@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from demos import controls, dvp, fraud, holds, iso, ledger, services, settlement, upgrade
+from demos import audit, controls, dvp, fraud, holds, iso, ledger, services, settlement, upgrade
 from demos.display import DemoConsole
 from localnet.network import ScriptError
 
@@ -51,6 +51,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "services": (
         "crash each of a bank's back-end services while payments continue",
         services.play,
+    ),
+    "audit": (
+        "replay a month of history on Ray while a worker is killed",
+        audit.play,
     ),
 }
 DEFAULT_DEMO = "settlement"

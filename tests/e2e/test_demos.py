@@ -25,6 +25,10 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         pytest.skip("its past is certified as under PBFT")
     if (name, engine) == ("services", "pbft"):
         pytest.skip("tests/services/test_back_end.py plays it")
+    if (name, engine) == ("audit", "raft"):
+        pytest.skip("its history is certified as under PBFT")
+    if name == "audit":
+        pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
     facts, folder = tmp_path / "facts.json", tmp_path / "network"
     command = [sys.executable, str(demo.__file__), name, "--engine", engine]
     run = subprocess.run(
@@ -35,6 +39,9 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         timeout=840,
     )
     assert run.returncode == 0, run.stdout + run.stderr
+    if name == "audit":  # it starts no validators
+        assert json.loads(facts.read_text())["replay"] == {"sound": True, "worker_killed": True}
+        return
     roots = json.loads(facts.read_text())["state_roots"]
     assert (len(roots), len(set(roots.values()))) == (5, 1)
     assert (folder / "pids").read_text() == ""

@@ -6,6 +6,7 @@ reported and dropped, and the two segments around it are executed again as one.
 """
 
 import asyncio
+import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -116,7 +117,9 @@ class ParallelReplay:
         problems = [each for found in self._wrong.values() for each in found]
         problems += [position.problem for _, _, position in segments if position.problem]
         problems.sort(key=lambda problem: problem.height)
-        written = {path for result in self._results.values() for path in result.written}
+        written = {path for segment in plan for path in self._results[segment].written}
+        for path in {path for each in self._results.values() for path in each.written} - written:
+            shutil.rmtree(path, ignore_errors=True)  # it may derive from a wrong state
         return ReplayReport(segments, tuple(problems), size, self._lost, tuple(sorted(written)))
 
     def _plan(self) -> list[Segment]:
