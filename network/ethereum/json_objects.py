@@ -7,9 +7,17 @@ set so that it never excludes a log.
 from collections.abc import Sequence
 from typing import Any, Final
 
-from tallystick.network.ethereum.erc20 import TRANSFER, Assets, number, padded, transfer_call
+from tallystick.network.ethereum.erc20 import (
+    TRANSFER,
+    Assets,
+    number,
+    padded,
+    revert_data,
+    transfer_call,
+)
 from tallystick.network.ethereum.hex_encoding import address, data, quantity
 from tallystick.network.ethereum.ledger_port import Block, EthereumPayment
+from tallystick.network.wire.reason_codes import RejectReason
 
 Document = dict[str, Any]
 
@@ -27,6 +35,13 @@ _NOTHING: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e36
 
 Clients use it to detect empty blocks, and go-ethereum requires it exactly when a block has no
 transactions.
+"""
+_REVERT_REASONS: Final = {
+    reason.number: {"revertReason": revert_data(f"{reason.sentence} ({reason.code})")}
+    for reason in (RejectReason.DECLINED, RejectReason.LIMIT_EXCEEDED)
+}
+"""The reasons that gas estimation never predicts, so that callers cannot probe hidden limits and
+restrictions. A payer may know them afterwards.
 """
 
 
@@ -77,7 +92,8 @@ def transaction_document(
 ) -> Document:
     """Return a payment as an Ethereum transaction that calls its asset's contract.
 
-    If `pending` is True, the block fields are null.
+    If `pending` is True, the block fields are null. The call shows one leg, whose index is in the
+    additional field `leg` unless it is 0.
     """
     return {
         "hash": data(payment.digest),
@@ -96,13 +112,13 @@ def transaction_document(
         "v": _ZERO,
         "r": _ZERO,
         "s": _ZERO,
+        **({"leg": quantity(payment.leg)} if payment.leg else {}),
     }
 
 
 def receipt_document(payment: EthereumPayment, assets: Assets) -> Document:
-    """Return a payment's Ethereum receipt: status 1 with one log if it settled, otherwise status
-    0.
-    """
+    """Return a payment's Ethereum receipt: status 1 with one log per leg, or else status 0."""
+    legs = (payment, *payment.further_legs) if payment.settled else ()
     return {
         "transactionHash": data(payment.digest),
         "transactionIndex": quantity(payment.index),
@@ -111,20 +127,19 @@ def receipt_document(payment: EthereumPayment, assets: Assets) -> Document:
         "from": address(payment.payer),
         "to": address(assets.contract(payment.asset)),
         "status": quantity(payment.settled),
-        "logs": [log_document(payment, assets)] if payment.settled else [],
+        "logs": [log_document(leg, assets) for leg in legs],
         "logsBloom": _BLOOM,
         "contractAddress": None,
         "cumulativeGasUsed": _ZERO,
         "gasUsed": _ZERO,
         "effectiveGasPrice": _ZERO,
         "type": _ZERO,
+        **_REVERT_REASONS.get(payment.reason, {}),
     }
 
 
 def log_document(payment: EthereumPayment, assets: Assets) -> Document:
-    """Return a payment's ERC-20 `Transfer` log. Its logIndex is the payment's index in the
-    block.
-    """
+    """Return the ERC-20 `Transfer` log of one leg."""
     payer = ZERO_ADDRESS if payment.issued else payment.payer
     return {
         "address": address(assets.contract(payment.asset)),
@@ -135,6 +150,6 @@ def log_document(payment: EthereumPayment, assets: Assets) -> Document:
         "blockTimestamp": quantity(payment.time_ms // 1000),
         "transactionHash": data(payment.digest),
         "transactionIndex": quantity(payment.index),
-        "logIndex": quantity(payment.index),
+        "logIndex": quantity(payment.log_index),
         "removed": False,
     }

@@ -11,7 +11,9 @@ from tallystick.network.ethereum.addresses import Directory, Holder
 from tallystick.network.wire.reason_codes import RejectReason
 
 LOGS_MAX = 10_000
-"""The maximum number of logs in one response."""
+"""The maximum number of logs in one response, unless they are all in one block."""
+LEG_STRIDE = 65_536
+"""The difference in log index between consecutive legs. It exceeds every index in a block."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +29,9 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class EthereumPayment:
-    """A transfer or issuance that is included in a block, whether or not it settled.
+    """One leg of a payment, issuance, seizure or redemption that has a final outcome.
 
-    `payer` and `payee` are Ethereum addresses.
+    `payer` and `payee` are Ethereum addresses. The payee of a redemption is the zero address.
     """
 
     digest: bytes
@@ -46,6 +48,17 @@ class EthereumPayment:
     settled: bool
     issued: bool = False
     """True for an issuance, which appears as a transfer from the zero address."""
+    leg: int = 0
+    """The index among the legs of an instruction."""
+    reason: int = 0
+    """The number of the reason why it did not settle, or 0."""
+    further_legs: tuple["EthereumPayment", ...] = ()
+    """Where this stands for a whole transaction, its other legs that the caller may see."""
+
+    @property
+    def log_index(self) -> int:
+        """The index of this leg's event. It is unique in the block and the same for all callers."""
+        return self.index + self.leg * LEG_STRIDE
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +74,7 @@ class LogQuery:
     payers: frozenset[bytes] | None = None
     """The payers' addresses. The zero address matches issuances."""
     payees: frozenset[bytes] | None = None
+    """The payees' addresses. The zero address matches redemptions."""
 
 
 class Reads(Directory, Protocol):
@@ -99,7 +113,7 @@ class Reads(Directory, Protocol):
         ...
 
     def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
-        """Return the settled payments that match a query, in ledger order.
+        """Return the settled legs that match a query, ordered by block and log index.
 
         Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.
         """
@@ -117,7 +131,7 @@ class Reads(Directory, Protocol):
         ...
 
     def supply_minor(self, asset: str, height: int) -> int:
-        """Return the total issued up to block `height`, in minor units."""
+        """Return the total issued less the total redeemed up to block `height`, in minor units."""
         ...
 
     def fault(

@@ -220,4 +220,5 @@ def _ordered(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment
         link=link_of(header, receipt.block.result),
         time_ms=header.time_ms,
         settled=isinstance(outcome, Settled),
+        reason=receipt.outcome.reason,
     )

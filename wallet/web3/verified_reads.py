@@ -9,12 +9,9 @@ such as one bound to specific accounts, gets the results unverified.
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from tallystick.network.ethereum import erc20
 from tallystick.network.ethereum.erc20 import Assets
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.filters import Question
@@ -27,13 +24,11 @@ from tallystick.network.ethereum.json_objects import (
     receipt_document,
     transaction_document,
 )
-from tallystick.network.ethereum.ledger_port import EthereumPayment
-from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.transactions import Issue
-from tallystick.network.wire.transactions.codec import decode, later_kind
-from tallystick.wallet.core.outcomes import Interim, Settled
+from tallystick.network.wire.transactions.codec import later_kind
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.web3.receipt_lookup import Place, Proofs
+from tallystick.wallet.web3 import reported_payments
+from tallystick.wallet.web3.receipt_lookup import Proofs
+from tallystick.wallet.web3.reported_payments import PAYEE, PAYER, Proven, ReportedPayment, parsed
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -41,23 +36,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.web3.address_owners import AddressVerifier
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
-T = TypeVar("T")
 Params: TypeAlias = Sequence[Any]
-PAYER, PAYEE = 1, 2
-"""Indexes of the payer and the payee in an event's topics."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReportedPayment:
-    """The fields of a payment reported by the books service that are needed to look it up and
-    verify it.
-    """
-
-    digest: bytes
-    place: Place
-    payer: bytes | None
-    """The payer's address, or None if the result has none."""
-    payee: bytes | None
 
 
 class ProvenReads:
@@ -182,19 +161,19 @@ class ProvenReads:
     # Results rebuilt from receipts
 
     async def _receipts(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments(found, _of_receipt)
+        payments = await self._payments(found, reported_payments.of_receipt)
         if payments is None:
             return list(found)
         return [receipt_document(each.payment, self._assets) for each in payments]
 
     async def _transactions(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments(found, _of_transaction)
+        payments = await self._payments(found, reported_payments.of_transaction)
         if payments is None:
             return list(found)
         return [transaction_document(each.payment, self._assets) for each in payments]
 
     async def _logs(self, found: Sequence[Any], asked: Mapping[str, Any]) -> list[Document]:
-        payments = await self._payments(found, _of_log)
+        payments = await self._payments(found, reported_payments.of_log)
         if payments is None:
             return list(found)
         if not all(each.payment.settled for each in payments):
@@ -219,17 +198,16 @@ class ProvenReads:
         A payment is omitted if its verified receipt has a type from a newer release. Only its
         position is read, because the rest of its document may have an unknown shape.
         """
-        places = [_read(partial(_place, each)) for each in documents]
+        places = [parsed(reported_payments.place_of, each) for each in documents]
         outcomes = await self._proofs.payments(places)
         if outcomes is None:
             return None
         found = [
-            _proven(read(document), outcomes[place])
+            reported_payments.proven(parsed(read, document), outcomes[place].receipt)
             for document, place in zip(documents, places, strict=True)
             if not _is_later_kind(outcomes[place])
         ]
-        named = {(each.payer, each.payment.payer) for each in found}
-        named |= {(each.payee, each.payment.payee) for each in found}
+        named = {pair for each in found for pair in each.owners}
         await asyncio.gather(*(self._owners.check(*each) for each in named))
         return found
 
@@ -245,6 +223,8 @@ class ProvenReads:
         ):
             return False
         accounts = {PAYER: proven.payer, PAYEE: proven.payee}
+        if proven.payee == ZERO_ADDRESS:
+            del accounts[PAYEE]
         for position, topic in enumerate(asked.get("topics") or ()):
             wanted = _alternatives(topic, 32)
             if wanted is None or data_from(log["topics"][position], "topic") in wanted:
@@ -257,17 +237,8 @@ class ProvenReads:
         return True
 
 
-@dataclass(frozen=True, slots=True)
-class Proven:
-    """A payment verified against its receipt, with the account ids behind its addresses."""
-
-    payment: EthereumPayment
-    payer: bytes
-    payee: bytes
-
-
-def _at(proven: Proven) -> Place:
-    return proven.payment.height, proven.payment.index
+def _at(proven: Proven) -> tuple[int, int]:
+    return proven.payment.height, proven.payment.log_index
 
 
 def _is_later_kind(outcome: "ReceiptOutcome") -> bool:
@@ -283,87 +254,6 @@ def _only(documents: Sequence[Document]) -> Document:
             REFUSED, "This transaction's type requires a newer release. Upgrade the SDK."
         )
     return documents[0]
-
-
-def _proven(told: ReportedPayment, outcome: "ReceiptOutcome") -> Proven:
-    receipt, paid = outcome.receipt, outcome.payment
-    if receipt is None or paid is None or outcome.reference.digest != told.digest:
-        raise Untrusted("the books service returned a payment that does not match its receipt")
-    # Status 0 would mean failure, but the payment may still settle.
-    if isinstance(outcome, Interim):
-        raise Untrusted("the books service reported a held payment as final")
-    settled, header = isinstance(outcome, Settled), receipt.block.header
-    if settled and told.payee is None:
-        raise Untrusted("the books service returned a settled payment without its event")
-    payment = EthereumPayment(
-        digest=told.digest,
-        height=receipt.outcome.height,
-        index=receipt.outcome.index,
-        link=link_of(header, receipt.block.result),
-        time_ms=header.time_ms,
-        payer=told.payer or paid.payer,
-        payee=told.payee or paid.payee,
-        asset=paid.asset,
-        amount_minor=paid.amount_minor,
-        settled=settled,
-        issued=isinstance(decode(receipt.transaction), Issue),
-    )
-    return Proven(payment, paid.payer, paid.payee)
-
-
-# Parsers for the books service's results
-
-
-def _of_receipt(document: Any) -> ReportedPayment:
-    def read() -> ReportedPayment:
-        (log,) = document["logs"] or [None]
-        payee = None if log is None else _address_in(log["topics"][PAYEE])
-        payer = data_from(document["from"], "from", 20)
-        return ReportedPayment(
-            data_from(document["transactionHash"], "hash", 32), _place(document), payer, payee
-        )
-
-    return _read(read)
-
-
-def _of_transaction(document: Any) -> ReportedPayment:
-    def read() -> ReportedPayment:
-        (payee,) = erc20.call_from(data_from(document["input"], "input")).addresses
-        payer = data_from(document["from"], "from", 20)
-        return ReportedPayment(
-            data_from(document["hash"], "hash", 32), _place(document), payer, payee
-        )
-
-    return _read(read)
-
-
-def _of_log(document: Any) -> ReportedPayment:
-    def read() -> ReportedPayment:
-        payer, payee = (_address_in(document["topics"][each]) for each in (PAYER, PAYEE))
-        digest = data_from(document["transactionHash"], "hash", 32)
-        return ReportedPayment(
-            digest, _place(document), None if payer == ZERO_ADDRESS else payer, payee
-        )
-
-    return _read(read)
-
-
-def _read(read: Callable[[], T]) -> T:
-    try:
-        return read()
-    except (KeyError, IndexError, TypeError, ValueError, RpcError):
-        raise Untrusted("the books service returned a malformed payment") from None
-
-
-def _place(document: Any) -> Place:
-    return (
-        quantity_from(document["blockNumber"], "height"),
-        quantity_from(document["transactionIndex"], "index"),
-    )
-
-
-def _address_in(topic: Any) -> bytes:
-    return data_from(topic, "topic", 32)[12:]
 
 
 def _list(found: Any) -> list[Any]:

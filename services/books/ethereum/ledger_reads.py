@@ -6,6 +6,8 @@ digests come from the stored blocks. The usual visibility rules (`VISIBLE_DETAIL
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
+from itertools import groupby
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_column, or_, select
@@ -16,18 +18,28 @@ from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, LogQuery
 from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
 from tallystick.network.proofs.receipts import INTERIM, Status
+from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import (
+    Instruction,
+    Issue,
+    Payment,
+    Redeem,
+    Seize,
+    Transfer,
+)
+from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
 from tallystick.services.books.ethereum.account_cache import AccountCache, balance_now
 from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.books.projection.decoded_transactions import ISSUE, PAYMENT, TRANSFER
+from tallystick.services.books.projection.decoded_transactions import ISSUE, REDEEM
 from tallystick.services.books.queries import usage
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.queries.running_totals import running_totals_at
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import REMOVAL_KINDS, id_end
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import Usage
 from tallystick.services.books.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
@@ -42,6 +54,7 @@ _UNAUTHENTICATED_REASONS: Final = (
 digest.
 """
 _PAYER, _PAYEE = 0, 1
+_KINDS: Final = [NUMBER_OF[kind] for kind in (Issue, Transfer, Payment, Seize, Instruction, Redeem)]
 
 
 class LedgerReads:
@@ -96,7 +109,7 @@ class LedgerReads:
     def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         position = self._look.tables.payments.c.position
         within = position.between(first_position_in(height), last_position_in(height))
-        return self._payments(self._rows(within).order_by(position))
+        return self._payments(self._rows(within))
 
     def payment(self, digest: bytes) -> EthereumPayment | None:
         same_end = self._look.tables.payments.c.digest_end == id_end(digest)
@@ -118,7 +131,8 @@ class LedgerReads:
         wanted = position.in_([Place(*each).position for each in places])
         rows = self._look.connection.execute(self._rows(wanted).order_by(position)).all()
         receipts = ReceiptBuilder(self._look.connection)
-        found = [receipts.at(place_at(row.position)) for row in rows if self._may_have_receipt(row)]
+        allowed = dict.fromkeys(row.position for row in rows if self._may_have_receipt(row))
+        found = [receipts.at(place_at(each)) for each in allowed]
         blocks = [receipts.block(each) for each in heights if 0 < each <= self.height]
         return PAYMENT_PROOFS.encode(proofs_of(found, blocks))
 
@@ -136,7 +150,7 @@ class LedgerReads:
         if matching is None or wanted.last < wanted.first:
             return ()
         payers, payees, codes = matching
-        if payees is not None:
+        if payees is not None and ZERO_ADDRESS not in (wanted.payees or ()):
             found = found.where(self._stands_in(payees, _PAYEE, wanted))
         elif payers and ZERO_ADDRESS not in (wanted.payers or ()):
             found = found.where(self._stands_in(payers, _PAYER, wanted))
@@ -150,16 +164,20 @@ class LedgerReads:
             issued = payments.kind == ISSUE if ZERO_ADDRESS in (wanted.payers or ()) else false()
             paid = and_(payments.kind != ISSUE, payments.payer.in_(payers))
             found = found.where(or_(issued, paid))
+        if payees is not None:
+            burns = payments.kind == REDEEM if ZERO_ADDRESS in (wanted.payees or ()) else false()
+            found = found.where(or_(burns, payments.payee.in_(payees)))
         if codes is not None:
             found = found.where(payments.asset.in_(codes))
-        rows = self._look.connection.execute(
-            found.order_by(payments.position).limit(LOGS_MAX + 1)
-        ).all()
-        if len(rows) > LOGS_MAX and wanted.first < wanted.last:
+        # A caller cannot narrow a query below one block, so a block is never cut off.
+        rows_max = LOGS_MAX + 1 if wanted.first < wanted.last else None
+        found = found.order_by(payments.position).limit(rows_max)
+        rows = self._look.connection.execute(found).all()
+        if len(rows) == rows_max:
             raise RpcError(
                 TOO_MUCH, f"The query matches more than {LOGS_MAX:,} logs. Request fewer blocks."
             )
-        return self._read(rows)
+        return sorted(self._read(rows), key=lambda leg: (leg.height, leg.log_index))
 
     def reach(self, first: int, last: int) -> int:
         position = self._look.tables.payments.c.position
@@ -186,7 +204,8 @@ class LedgerReads:
             assets = list(self._look.connection.scalars(chosen))
         payers, payees = self._numbers(wanted.payers), self._numbers(wanted.payees)
         nobody_paid = payers == [] and ZERO_ADDRESS not in (wanted.payers or ())
-        return None if nobody_paid or payees == [] or assets == [] else (payers, payees, assets)
+        nobody_received = payees == [] and ZERO_ADDRESS not in (wanted.payees or ())
+        return None if nobody_paid or nobody_received or assets == [] else (payers, payees, assets)
 
     def _numbers(self, addresses: frozenset[bytes] | None) -> list[int] | None:
         """Resolve Ethereum addresses to internal account numbers.
@@ -247,27 +266,29 @@ class LedgerReads:
                 entries.position.between(
                     first_position_in(wanted.first), last_position_in(wanted.last)
                 ),
-                entries.side == side,
+                entries.side.in_(range(side, 2 * bounds.LEGS_MAX, 2)),
             )
         )
 
     def _rows(self, *which: ColumnElement[bool]) -> Select[Any]:
-        """Build the query for payments that have a final outcome and that the viewer may see."""
+        """Build the query for the legs that have a final outcome and that the viewer may see."""
         tables = self._look.tables
         payments, assets, blocks = tables.payments, tables.assets, tables.blocks
         payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
         columns = payments.c
         joined = (
             payments.join(payers, payers.c.number == columns.payer)
-            .join(payees, payees.c.number == columns.payee)
+            .outerjoin(payees, payees.c.number == columns.payee)
             .join(assets, assets.c.number == columns.asset)
             .join(blocks, blocks.c.height == height_in(columns.position))
         )
         return (
             select(
                 columns.position,
+                columns.leg,
                 columns.kind,
                 columns.status,
+                columns.reason,
                 columns.amount_minor,
                 assets.c.code,
                 blocks.c.link,
@@ -282,7 +303,8 @@ class LedgerReads:
             .select_from(joined)
             .where(
                 *which,
-                columns.kind.in_((ISSUE, TRANSFER, PAYMENT)),
+                columns.kind.in_(_KINDS),
+                or_(columns.payee.is_not(None), columns.kind == REDEEM),
                 columns.status.not_in([int(each) for each in INTERIM]),
                 columns.reason.not_in(_UNAUTHENTICATED_REASONS),
                 is_known(payments),
@@ -305,7 +327,11 @@ class LedgerReads:
         return (or_(payers.account.in_(accounts), payees.account.in_(accounts)),)
 
     def _payments(self, statement: Select[Any]) -> list[EthereumPayment]:
-        return self._read(self._look.connection.execute(statement).all())
+        """Return one payment per transaction, in ledger order, with its visible legs."""
+        legs = self._read(self._look.connection.execute(statement).all())
+        legs.sort(key=lambda leg: (leg.height, leg.index, leg.leg))
+        groups = (group for _, group in groupby(legs, key=lambda leg: (leg.height, leg.index)))
+        return [replace(one, further_legs=tuple(rest)) if rest else one for one, *rest in groups]
 
     def _read(self, rows: Sequence[Row[Any]]) -> list[EthereumPayment]:
         found = []
@@ -320,11 +346,13 @@ class LedgerReads:
                         link=row.link,
                         time_ms=row.time_ms,
                         payer=row.payer_address,
-                        payee=row.payee_address,
+                        payee=row.payee_address or ZERO_ADDRESS,
                         asset=row.code,
                         amount_minor=row.amount_minor,
                         settled=row.status == Status.SETTLED,
                         issued=row.kind == ISSUE,
+                        leg=row.leg,
+                        reason=row.reason,
                     )
                 )
         return found
@@ -352,15 +380,24 @@ class LedgerReads:
 
     def supply_minor(self, asset: str, height: int) -> int:
         payments = self._look.tables.payments.c
-        issued = self._look.connection.execute(
-            select(func.sum(payments.amount_minor)).where(
-                payments.kind == literal_column(str(ISSUE)),  # must match the index predicate
-                payments.asset == self._holders.asset(self._look, asset),
-                payments.position <= last_position_in(height),
-                payments.status == int(Status.SETTLED),
-            )
-        ).scalar()
-        return int(issued or 0)
+        settled = (
+            payments.asset == self._holders.asset(self._look, asset),
+            payments.position <= last_position_in(height),
+            payments.status == int(Status.SETTLED),
+        )
+        # The literals must match the predicates of the partial indexes.
+        issues = payments.kind == literal_column(str(ISSUE))
+        removals = payments.kind.in_([literal_column(str(each)) for each in REMOVAL_KINDS])
+        redeemed_minor = self._total(removals, payments.kind == REDEEM, *settled)
+        return self._total(issues, *settled) - redeemed_minor
+
+    def _total(self, *which: ColumnElement[bool]) -> int:
+        """Add up amounts in two halves, because units that are issued again can exceed 64 bits."""
+        amount = self._look.tables.payments.c.amount_minor
+        halves = amount.bitwise_rshift(literal_column("32")), amount.bitwise_and(2**32 - 1)
+        sums = select(func.sum(halves[0]), func.sum(halves[1])).where(*which)
+        high, low = self._look.connection.execute(sums).one()
+        return (int(high or 0) << 32) + int(low or 0)
 
     def fault(
         self, payer: Holder | None, payee: Holder, asset: str, amount_minor: int

@@ -1,0 +1,164 @@
+"""Parses the payments in the books service's JSON-RPC results, and rebuilds them from receipts.
+
+A result says only where a payment is, which of its legs the caller sees, and which addresses stand
+for their accounts. `ProvenReads` verifies those addresses.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple, TypeVar
+
+from tallystick.network.ethereum import erc20
+from tallystick.network.ethereum.errors import RpcError
+from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
+from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
+from tallystick.network.ethereum.ledger_port import LEG_STRIDE, EthereumPayment
+from tallystick.network.proofs.payment_details import legs_in
+from tallystick.network.proofs.receipts import Outcome2, Receipt, Status
+from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Issue, Leg, Redeem
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.errors import Untrusted
+from tallystick.wallet.web3.receipt_lookup import Place
+
+T = TypeVar("T")
+PAYER, PAYEE = 1, 2
+"""Indexes of the payer and the payee in an event's topics."""
+_MISMATCH: Final = "the books service returned a payment that does not match its receipt"
+
+
+class ReportedLeg(NamedTuple):
+    """A leg's index in its transaction, and the address that is reported for its payee."""
+
+    number: int
+    payee: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ReportedPayment:
+    """The fields of a reported payment that are needed to verify it."""
+
+    digest: bytes
+    payer: bytes | None
+    """The payer's address, or None if the result has none."""
+    legs: Sequence[ReportedLeg]
+    """Empty for a receipt without events."""
+
+
+@dataclass(frozen=True, slots=True)
+class Proven:
+    """A payment verified against its receipt, with the account ids behind its addresses."""
+
+    payment: EthereumPayment
+    payer: bytes
+    payee: bytes
+    """The payee of the first leg, or zeros for a redemption."""
+    owners: frozenset[tuple[bytes, bytes]]
+    """Every (account, address) pair that remains to be verified."""
+
+
+def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
+    """Rebuild a reported payment from its verified receipt, or raise `Untrusted`."""
+    if receipt is None or receipt.outcome.digest != told.digest:
+        raise Untrusted(_MISMATCH)
+    outcome, header, transaction = (
+        receipt.outcome,
+        receipt.block.header,
+        decode(receipt.transaction),
+    )
+    legs, settled = _own_legs(receipt), outcome.status == Status.SETTLED
+    numbers = [each.number for each in told.legs]
+    if not legs or numbers != sorted(legs.keys() & numbers):
+        raise Untrusted(_MISMATCH)
+    # Status 0 would mean failure, but the payment may still settle.
+    if not outcome.final:
+        raise Untrusted("the books service reported a held payment as final")
+    if settled and not told.legs:
+        raise Untrusted("the books service returned a settled payment without its event")
+    shown = told.legs or [ReportedLeg(min(legs), legs[min(legs)].creditor)]
+    first, redeemed = legs[shown[0].number], isinstance(transaction, Redeem)
+    payments = [
+        EthereumPayment(
+            digest=told.digest,
+            height=outcome.height,
+            index=outcome.index,
+            link=link_of(header, receipt.block.result),
+            time_ms=header.time_ms,
+            payer=told.payer or first.debtor,
+            payee=ZERO_ADDRESS if redeemed else payee,
+            asset=legs[number].asset,
+            amount_minor=legs[number].amount_minor,
+            settled=settled,
+            issued=isinstance(transaction, Issue),
+            leg=number,
+            reason=outcome.reason,
+        )
+        for number, payee in shown
+    ]
+    owners: set[tuple[bytes, bytes]] = {(first.debtor, payments[0].payer)}
+    owners |= {(legs[number].creditor, payee) for number, payee in shown if not redeemed}
+    payment = replace(payments[0], further_legs=tuple(payments[1:]))
+    return Proven(payment, first.debtor, first.creditor, frozenset(owners))
+
+
+def _own_legs(receipt: Receipt) -> dict[int, Leg]:
+    """Return the legs that a receipt's transaction pays, by index, with the amounts that moved."""
+    transaction, outcome = decode(receipt.transaction), receipt.outcome
+    if isinstance(transaction, Redeem):
+        return {
+            0: Leg(transaction.account, NO_ACCOUNT, transaction.asset, transaction.amount_minor)
+        }
+    moved = outcome.moved_minor if isinstance(outcome, Outcome2) else ()
+    other = transaction.counterparty if isinstance(transaction, Instruction) else None
+    return {
+        number: Leg(leg.payer, leg.payee, leg.asset, moved[number] if moved else leg.amount_minor)
+        for number, leg in enumerate(legs_in(transaction, {}))
+        if leg.payer != other
+    }
+
+
+def of_receipt(document: Any) -> ReportedPayment:
+    """Parse an Ethereum receipt."""
+    legs = [_leg_of(log) for log in document["logs"]]
+    digest = data_from(document["transactionHash"], "hash", 32)
+    return ReportedPayment(digest, data_from(document["from"], "from", 20), legs)
+
+
+def of_transaction(document: Any) -> ReportedPayment:
+    """Parse an Ethereum transaction."""
+    (payee,) = erc20.call_from(data_from(document["input"], "input")).addresses
+    leg = ReportedLeg(quantity_from(document.get("leg", 0), "leg"), payee)
+    digest = data_from(document["hash"], "hash", 32)
+    return ReportedPayment(digest, data_from(document["from"], "from", 20), [leg])
+
+
+def of_log(document: Any) -> ReportedPayment:
+    """Parse a `Transfer` event."""
+    payer = _address_in(document["topics"][PAYER])
+    digest = data_from(document["transactionHash"], "hash", 32)
+    return ReportedPayment(digest, None if payer == ZERO_ADDRESS else payer, [_leg_of(document)])
+
+
+def place_of(document: Any) -> Place:
+    """Parse the position of a receipt, transaction or event."""
+    return (
+        quantity_from(document["blockNumber"], "height"),
+        quantity_from(document["transactionIndex"], "index"),
+    )
+
+
+def parsed(parse: Callable[[Any], T], document: Any) -> T:
+    """Apply one of this module's parsers, or raise `Untrusted` if the document is malformed."""
+    try:
+        return parse(document)
+    except (AttributeError, LookupError, TypeError, ValueError, RpcError):
+        raise Untrusted("the books service returned a malformed payment") from None
+
+
+def _leg_of(log: Any) -> ReportedLeg:
+    number = quantity_from(log.get("logIndex", 0), "logIndex") // LEG_STRIDE
+    return ReportedLeg(number, _address_in(log["topics"][PAYEE]))
+
+
+def _address_in(topic: Any) -> bytes:
+    return data_from(topic, "topic", 32)[12:]
