@@ -2,15 +2,20 @@
 export interface Outcome {
   status: "SETTLED" | "REJECTED" | "EXPIRED";
   final: true;
-  /** The reason code if the payment did not settle, such as INSUFFICIENT_FUNDS. */
+  /** The reason code if the payment did not settle, such as INSUFFICIENT_FUNDS or DECLINED. */
   reason: string | null;
   payer: string;
+  /** Empty for a split; see `legs`. */
   payee: string;
-  /** A decimal string such as "12.50". */
+  /** A decimal string such as "12.50". For a split, the total. */
   amount: string;
-  /** What the payee received: zero unless the payment settled. */
+  /** What the payee received: zero unless the payment settled. A capture can be partial. */
   moved: string;
   asset: string;
+  /** What each payee is to receive, and what they received. */
+  legs: { payee: string; amount: string; moved: string; asset: string }[];
+  /** For an authorization, the account that can capture it. Otherwise null. */
+  capturer: string | null;
   /** The block height and the index in that block, such as 48210-17. */
   place: string;
   id: string;
@@ -22,7 +27,10 @@ export interface Outcome {
   receipt: string;
 }
 
-/** A payment that is ordered and may still settle. Its amount is reserved; the payee has nothing yet. */
+/**
+ * A payment that is ordered and may still settle. The payee has nothing yet. An authorization is
+ * HELD with the reason AWAITING_CAPTURE.
+ */
 export interface Interim extends Omit<Outcome, "status" | "final"> {
   status: "HELD" | "QUEUED";
   final: false;
@@ -57,6 +65,12 @@ export interface PaymentRequest {
   untilMs: number;
   reference: string;
   commitment: Uint8Array;
+  /** "manual" if paying only authorizes the amount, which the payee captures later. */
+  capture: "automatic" | "manual";
+  /** How long an authorization reserves the funds, or 0. */
+  captureWithinMs: number;
+  /** The accounts that share the amount. Empty unless the request asks for a split. */
+  split: { account: string; amountMinor: bigint }[];
 }
 
 export class Network {
@@ -64,6 +78,7 @@ export class Network {
   pay(payee: string, amount: string, asset: string, options: HoldOptions & { validForMs?: number }): Promise<Outcome | Interim>;
   /** `id` is the idempotency key. A string in place of the options is the id. */
   pay(payee: string, amount: string, asset: string, options?: string | { id?: string | null; validForMs?: number }): Promise<Outcome>;
+  /** A request for manual capture requires `mayWait`, and is an `Interim` until it is captured. */
   payRequest(text: string, amount: string | null, options: HoldOptions): Promise<Outcome | Interim>;
   payRequest(text: string, amount?: string | null, options?: string | { id?: string | null }): Promise<Outcome>;
   /** The current outcome of a payment, named by an earlier outcome or by its id; null if the id is unused. */
@@ -126,6 +141,8 @@ export function verdictOf(proof: Uint8Array, genesis: Uint8Array): {
   genuine: boolean;
   /** It proves a settled payment. Check its payee and amount as well. */
   paid: boolean;
+  /** The amounts that the receipt proves were paid. A capture has the captured amount. */
+  legs: { payer: string; payee: string; amount: string; asset: string }[];
   status?: Outcome["status"] | Interim["status"] | null;
   reason?: string | null;
   refused?: object;

@@ -6,6 +6,7 @@
 // adjacent entries show that the payment is not among them.
 
 import { ascii, bigEndian, compare, concat, equal, toHex } from "./bytes.js";
+import { isLater, undecodable } from "./document.js";
 import { digestOf } from "./eip712.js";
 import { fieldFault } from "./fields.js";
 import { leafHash, verifyInclusion } from "./merkle.js";
@@ -19,6 +20,7 @@ const NAME_BYTES = 84;
 
 export function absenceSteps(absence, network) {
   const { transaction, digest, proof } = absence;
+  if (isLater(transaction)) return [["transaction", () => expect(false, undecodable(transaction))]];
   const root = proof.block.result.state_root;
   const start = transaction.valid_until_ms - (transaction.valid_until_ms % network.genesis.parameters.window_ms);
   return [

@@ -1,12 +1,13 @@
 // Parses proof and genesis files. Invalid input throws `Refused` with the code OVERSIZED,
 // MALFORMED, or NON_CANONICAL (a valid value in a non-canonical encoding).
 
-import { utf8 } from "./bytes.js";
+import { equal, utf8 } from "./bytes.js";
 import { minified, parse, sorted, textOf, write } from "./json.js";
-import { TRANSACTIONS } from "./kinds.js";
+import { TRANSACTIONS, kindNamed } from "./kinds.js";
 import { Refused, malformed } from "./refused.js";
 import { bytes } from "./schema.js";
 import { GENESIS, KINDS_NAMED, RECORD, absenceOf, receipt2Of, receiptOf } from "./shapes.js";
+import { unpacked } from "./unpacking.js";
 
 const GENESIS_FILE_BYTES_MAX = 16 * 1024 * 1024;
 const RECEIPT_BYTES_MAX = 3 * 1024 * 1024;
@@ -92,11 +93,11 @@ function readable(data, type, bytesMax) {
 
 /** Returns the canonical bytes of a transaction, as the payer submitted them. */
 export const encodeTransaction = (transaction) =>
-  isLater(transaction) ? transaction.bytes : TRANSACTIONS[transaction.kind].encode(transaction);
+  transaction.bytes ?? TRANSACTIONS[transaction.kind].encode(transaction);
 
 /**
- * Returns whether a transaction's kind is from a later release. Such a transaction is
- * { kind: number, bytes }.
+ * Returns whether a transaction could not be decoded, usually because its kind is from a later
+ * release. Such a transaction is { kind: number, bytes }.
  */
 export const isLater = (transaction) => typeof transaction.kind === "bigint";
 
@@ -105,25 +106,43 @@ function readTransaction(json) {
   const kind = fields.get("kind");
   fields.delete("kind");
   if (fields.has("bytes")) return readLater(fields.get("bytes"));
-  if (typeof kind !== "string" || !Object.hasOwn(TRANSACTIONS, kind)) {
+  if (typeof kind !== "string" || !Object.hasOwn(TRANSACTIONS, kind) || TRANSACTIONS[kind].tag > KINDS_NAMED) {
     throw malformed("transaction: unknown kind");
   }
   return { kind, ...TRANSACTIONS[kind].read(fields, false) };
 }
 
 /**
- * Reads a transaction of an unknown kind. The kind's number follows the array header in its bytes.
+ * Reads a transaction that the file contains as bytes. The kind's number follows the array header.
  */
 function readLater(hex) {
   const raw = BYTES.read(hex, false, "transaction");
   const number = BigInt(raw[raw[0] === 0xdc ? 3 : 1] ?? 0);
   if (number <= KINDS_NAMED || number >= 128n) throw malformed("transaction: unknown kind");
-  return { kind: number, bytes: raw };
+  return decoded(kindNamed(number), raw) ?? { kind: number, bytes: raw };
 }
 
+/** Decodes a transaction, or returns null if its kind is unknown or its bytes are not canonical. */
+function decoded(kind, raw) {
+  if (kind === undefined || raw.length > TRANSACTION_BYTES_MAX) return null;
+  try {
+    const fields = TRANSACTIONS[kind].unpack(unpacked(raw));
+    return equal(TRANSACTIONS[kind].encode(fields), raw) ? { kind, ...fields, bytes: raw } : null;
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error;
+    return null;
+  }
+}
+
+/** The message for a transaction that had to be decoded and could not be. */
+export const undecodable = ({ kind }) => `this release cannot decode the bytes as a transaction of kind ${kind}`;
+
+/** Returns a transaction's kind as files write it: a name up to kind 12, and then a number. */
+export const writtenKind = ({ kind }) => (TRANSACTIONS[kind]?.tag > KINDS_NAMED ? BigInt(TRANSACTIONS[kind].tag) : kind);
+
 function writeTransaction(transaction) {
-  if (isLater(transaction)) {
-    return new Map([["kind", transaction.kind], ["bytes", BYTES.write(transaction.bytes)]]);
+  if (transaction.bytes !== undefined) {
+    return new Map([["kind", writtenKind(transaction)], ["bytes", BYTES.write(transaction.bytes)]]);
   }
   return new Map([["kind", transaction.kind], ...TRANSACTIONS[transaction.kind].write(transaction, false)]);
 }

@@ -5,6 +5,7 @@ import { keccak_256 } from "@noble/hashes/sha3.js";
 import { bigEndian, concat, toHex, utf8 } from "./bytes.js";
 
 const COMMON = "uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot";
+const CLOSING = "uint64 customerCutoffMs,uint64 interbankCutoffMs,uint64 closeMs";
 
 /** The fields of each type, in the order of its type string. */
 const TYPES = fieldsOf({
@@ -21,6 +22,16 @@ const TYPES = fieldsOf({
   Decide: `${COMMON},bytes32 payment,address creditor,string asset,uint64 amountMinor,uint8 verdict`,
   Attest: `${COMMON},uint16 subject,uint64 value,bytes32 basis`,
   Appoint: `${COMMON},address[] deciders,TwoAbove[] twoAbove,bytes32 replaces`,
+  ChangePolicy: `${COMMON},bool forBank,NewLimit[] limits,NewTier[] tiers,NewAsset[] assets,NewRole[] roles,LimitSet[] limitSets`,
+  LinkCustomer: `${COMMON},bytes32 customer,address[] holders`,
+  Restrict: `${COMMON},address holder,bool wholeCustomer,bool byAuthority,bytes32 reference,uint8 add,uint8 lift,string asset,uint64 amountMinor`,
+  Seize: `${COMMON},address holder,address creditor,string asset,uint64 amountMinor,bool byAuthority,bytes32 reference,address cosigner`,
+  Instruction: `${COMMON},Leg[] legs,uint64 settleByMs,bytes32 request,address capturer,uint8 options,uint8 priority,uint64 earliestMs`,
+  Resolve: `${COMMON},address payer,bytes32 paymentId,bytes32 payment,uint8 action,string asset,uint64 amountMinor`,
+  Redeem: `${COMMON},string asset,uint64 amountMinor`,
+  ManageQueue: `${COMMON},address payer,bytes32 paymentId,bytes32 payment,uint8 action,uint8 priority`,
+  SetCalendar: `${COMMON},string asset,BusinessDay[] days,bytes32 replaces`,
+  ExtendDay: `${COMMON},string asset,uint32 date,${CLOSING},address cosigner`,
   Member: "uint16 id,string name,uint32 participant,bytes32 voteKey,bytes32 tlsKeyHash",
   Spare: "uint16 id,uint32 participant",
   CheckpointKey: "uint16 member,bytes key,bytes possession",
@@ -30,6 +41,10 @@ const TYPES = fieldsOf({
   NewAsset: "string code,uint32 issuer,uint64 supplyCapMinor",
   NewRole: "string role,address holder,uint64 afterMs,bytes32 replaces",
   TwoAbove: "string asset,uint64 amountMinor",
+  LimitSet: "string asset,uint8 tier,address holder,LimitRow[] rows,bytes32 replaces",
+  LimitRow: "uint8 measure,uint8 period,bool perCustomer,uint64 threshold,uint8 action,uint8 ifMissing,uint16 waitMs,bool visible",
+  Leg: "address debtor,address creditor,string asset,uint64 amountMinor",
+  BusinessDay: `uint32 date,uint64 openMs,${CLOSING}`,
   Badge: "address account,uint32 bank,string name,uint64 untilMs",
 });
 
@@ -46,6 +61,16 @@ export const KIND_TYPES = {
   DECIDE: "Decide",
   ATTEST: "Attest",
   APPOINT: "Appoint",
+  CHANGE_POLICY: "ChangePolicy",
+  LINK_CUSTOMER: "LinkCustomer",
+  RESTRICT: "Restrict",
+  SEIZE: "Seize",
+  INSTRUCTION: "Instruction",
+  RESOLVE: "Resolve",
+  REDEEM: "Redeem",
+  MANAGE_QUEUE: "ManageQueue",
+  SET_CALENDAR: "SetCalendar",
+  EXTEND_DAY: "ExtendDay",
 };
 
 /** Returns the 32-byte domain separator, which binds a signature to one network. */
@@ -59,18 +84,24 @@ export function digestOf(separator, transaction) {
   return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashed));
 }
 
-/** Returns the argument of `eth_signTypedData_v4` for a transaction without nested structs. */
+/** Returns the argument of `eth_signTypedData_v4` for a transaction. */
 export function typedDataOf({ chain, hash }, transaction) {
   const primaryType = KIND_TYPES[transaction.kind];
   const fields = (name) => TYPES[name].map(([type, field]) => ({ name: field, type }));
-  const json = (value) => (value instanceof Uint8Array ? `0x${toHex(value)}` : String(value));
-  const message = TYPES[primaryType].map(([, field]) => [field, json(transaction[snake(field)])]);
+  const types = ["EIP712Domain", primaryType, ...structsIn(primaryType)];
   return {
-    types: { EIP712Domain: fields("EIP712Domain"), [primaryType]: fields(primaryType) },
+    types: Object.fromEntries(types.map((name) => [name, fields(name)])),
     primaryType,
-    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: json(hash) },
-    message: Object.fromEntries(message),
+    domain: { name: "Tallystick", version: "1", chainId: Number(chain), salt: jsonOf("bytes32", hash) },
+    message: jsonOf(primaryType, transaction),
   };
+}
+
+function jsonOf(type, value) {
+  if (type.endsWith("[]")) return value.map((each) => jsonOf(type.slice(0, -2), each));
+  if (type in TYPES) return Object.fromEntries(TYPES[type].map(([inner, field]) => [field, jsonOf(inner, value[snake(field)])]));
+  if (type === "bool") return value;
+  return value instanceof Uint8Array ? `0x${toHex(value)}` : String(value);
 }
 
 /**
@@ -92,7 +123,7 @@ function wordOf(type, value) {
   if (type === "bytes") return keccak_256(value);
   if (type === "address") return concat(new Uint8Array(12), value);
   if (type.startsWith("bytes")) return concat(value, new Uint8Array(32 - value.length));
-  return bigEndian(value, 32);
+  return bigEndian(BigInt(value), 32);
 }
 
 /**
@@ -100,9 +131,14 @@ function wordOf(type, value) {
  * name.
  */
 function typeString(name) {
-  const inside = new Set(TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES));
   const line = (each) => `${each}(${TYPES[each].map((field) => field.join(" ")).join(",")})`;
-  return [name, ...Array.from(inside).sort()].map(line).join("");
+  return [name, ...structsIn(name)].map(line).join("");
+}
+
+/** Returns the names of the structs that a type contains at any depth, sorted. */
+function structsIn(name) {
+  const direct = TYPES[name].map(([type]) => type.replace("[]", "")).filter((type) => type in TYPES);
+  return Array.from(new Set([...direct, ...direct.flatMap(structsIn)])).sort();
 }
 
 function fieldsOf(types) {

@@ -1,6 +1,6 @@
 // The fields of each transaction kind (docs/reference/wire-formats.md, section 3).
 
-import { U16, U32, U63, bytes, int, list, struct, text } from "./schema.js";
+import { U16, U32, U63, bool, bytes, int, list, struct, text } from "./schema.js";
 import { AMOUNT, ASSET, CHAIN, CHECKPOINT_KEY, HASH, KEY, MEMBER, MEMBER_ID, SIGNATURE, SPARE, SUM, TIME } from "./shapes.js";
 
 const READY = struct("Ready", { member: MEMBER_ID, until_ms: TIME, signature: SIGNATURE });
@@ -22,6 +22,21 @@ const NEW_ROLE = struct("NewRole", {
 });
 const WITNESS = struct("Witness", { suite: int(0n, 255n), key: KEY, signature: SIGNATURE });
 const TWO_ABOVE = struct("TwoAbove", { asset: ASSET, amount_minor: SUM });
+const LIMIT_ROW = struct("LimitRow", {
+  measure: int(1n, 49n),
+  period: int(0n, 4n),
+  per_customer: bool,
+  threshold: SUM,
+  action: int(1n, 3n),
+  if_missing: int(0n, 3n),
+  wait_ms: int(0n, 2_000n),
+  visible: bool,
+});
+const LIMIT_SET = struct("LimitSet", { asset: ASSET, tier: int(0n, 3n), holder: bytes(20), rows: list(LIMIT_ROW, 0, 8), replaces: HASH });
+const LEG = struct("Leg", { debtor: bytes(20), creditor: bytes(20), asset: ASSET, amount_minor: AMOUNT });
+const OPTIONAL_ASSET = text(0, 12, /^([A-Z][A-Z0-9]{2,})?$/);
+const DATE = int(19_700_101n, 99_991_231n);
+const BUSINESS_DAY = struct("BusinessDay", { date: DATE, open_ms: TIME, customer_cutoff_ms: TIME, interbank_cutoff_ms: TIME, close_ms: TIME });
 const COMMON = { chain: CHAIN, lane: U16, account: bytes(20), id: HASH, valid_until_ms: TIME, payload_root: HASH };
 
 function kind(number, name, own) {
@@ -86,4 +101,63 @@ export const TRANSACTIONS = {
     two_above: list(TWO_ABOVE, 0, 64),
     replaces: HASH,
   }),
+  CHANGE_POLICY: kind(14, "ChangePolicy", {
+    for_bank: bool,
+    limits: list(NEW_LIMIT, 0, 64),
+    tiers: list(NEW_TIER, 0, 20),
+    assets: list(NEW_ASSET, 0, 8),
+    roles: list(NEW_ROLE, 0, 8),
+    limit_sets: list(LIMIT_SET, 0, 32),
+  }),
+  LINK_CUSTOMER: kind(15, "LinkCustomer", { customer: HASH, holders: list(bytes(20), 1, 32) }),
+  RESTRICT: kind(16, "Restrict", {
+    holder: bytes(20),
+    whole_customer: bool,
+    by_authority: bool,
+    reference: HASH,
+    add: int(0n, 31n),
+    lift: int(0n, 31n),
+    asset: OPTIONAL_ASSET,
+    amount_minor: SUM,
+  }),
+  SEIZE: kind(17, "Seize", {
+    holder: bytes(20),
+    creditor: bytes(20),
+    asset: ASSET,
+    amount_minor: AMOUNT,
+    by_authority: bool,
+    reference: HASH,
+    cosigner: bytes(20),
+  }),
+  INSTRUCTION: kind(18, "Instruction", {
+    legs: list(LEG, 1, 16),
+    settle_by_ms: TIME,
+    request: HASH,
+    capturer: bytes(20),
+    options: int(0n, 7n),
+    priority: int(0n, 2n),
+    earliest_ms: TIME,
+  }),
+  RESOLVE: kind(19, "Resolve", {
+    payer: bytes(20),
+    payment_id: HASH,
+    payment: HASH,
+    action: int(1n, 5n),
+    asset: ASSET,
+    amount_minor: AMOUNT,
+  }),
+  REDEEM: kind(20, "Redeem", { asset: ASSET, amount_minor: AMOUNT }),
+  MANAGE_QUEUE: kind(21, "ManageQueue", { payer: bytes(20), payment_id: HASH, payment: HASH, action: int(1n, 3n), priority: int(0n, 2n) }),
+  SET_CALENDAR: kind(22, "SetCalendar", { asset: ASSET, days: list(BUSINESS_DAY, 0, 128), replaces: HASH }),
+  EXTEND_DAY: kind(23, "ExtendDay", {
+    asset: ASSET,
+    date: DATE,
+    customer_cutoff_ms: TIME,
+    interbank_cutoff_ms: TIME,
+    close_ms: TIME,
+    cosigner: bytes(20),
+  }),
 };
+
+/** Returns the name of the kind with this number, or undefined if this release does not know it. */
+export const kindNamed = (number) => Object.keys(TRANSACTIONS).find((name) => BigInt(TRANSACTIONS[name].tag) === number);

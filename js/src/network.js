@@ -7,14 +7,18 @@
 
 import { decimalOf, minorOf } from "./amounts.js";
 import { bigEndian, compare, fromHex, tagged, toHex, utf8 } from "./bytes.js";
-import { encodeTransaction, genesisFromBytes } from "./document.js";
+import { encodeTransaction, genesisFromBytes, proofFromBytes } from "./document.js";
 import { digestOf, typedDataOf } from "./eip712.js";
+import { accountOf, idOf, underId } from "./ids.js";
+import { legsOf } from "./legs.js";
 import { paymentOptions } from "./options.js";
 import { Refused } from "./refused.js";
 import { attemptId, notSigned, readRequest, uncheckedRequest } from "./request.js";
+import { instructionFor, paysRequest } from "./request_terms.js";
 import { RootKeys } from "./root_keys.js";
 import { ServerClient } from "./server_client.js";
 import { localSigner, publicKeyOf, witnessOf } from "./signer.js";
+import { isPayeesSplit, notPayeesSplit } from "./split_signer.js";
 import { OutcomeUnknown } from "./unknown.js";
 import { networkOf } from "./verify.js";
 
@@ -26,7 +30,8 @@ const CLOCK_MARGIN_MS = 60_000;
 const POLL_MS = 2_000;
 const ATTEMPTS_MAX = 1_000;
 const PRIORITY_NORMAL = 0n;
-const VERDICT_CANCEL = 3n;
+/** The value for cancelling, in both a `Decide` and a `Resolve`. */
+const CANCEL = 3n;
 const ZERO = new Uint8Array(32);
 
 export { OutcomeUnknown };
@@ -67,13 +72,15 @@ export class Network {
    */
   async confirmRequest(text) {
     const asked = uncheckedRequest(text, this.network);
-    if (await this.rootKeys.haveSigned(asked)) return asked;
-    throw notSigned(asked, "current");
+    const refusal = await this.#distrust(asked);
+    if (refusal !== null) throw refusal;
+    return asked;
   }
 
   /**
    * Pays a payment request at most once, however often it is called. After a rejection, the next
-   * call tries again. Pass `amount` only if the request has no fixed amount.
+   * call tries again. Pass `amount` only if the request has no fixed amount. A request for manual
+   * capture requires `mayWait`, because its outcome is HELD with the reason AWAITING_CAPTURE.
    */
   async payRequest(text, amount = null, options = {}) {
     const { id, mayWait } = paymentOptions(options, { mayWait: false });
@@ -81,6 +88,9 @@ export class Network {
     const minor = amount === null ? asked.amountMinor : minorOf(this.network, amount, asked.asset);
     if (minor === 0n) throw new Refused("BAD_FIELD", "the request has no fixed amount; pass the amount to pay");
     if (asked.amountMinor !== 0n && asked.amountMinor !== minor) throw new Refused("BAD_FIELD", "the amount differs from the amount in the request");
+    if (asked.capture === "manual" && !mayWait) {
+      throw new Refused("BAD_FIELD", "the payee captures this payment later, so its outcome is not final; pass { mayWait: true }");
+    }
     if (asked.several) return underId(id, (named) => this.#payRequest(asked, minor, named, mayWait));
     if (id !== null) throw new Refused("BAD_FIELD", "do not pass an id for a single-use request; it is paid at most once");
     return this.#payRequest(asked, minor, new Uint8Array(), mayWait);
@@ -100,7 +110,7 @@ export class Network {
       const before = id === null ? null : await this.#servers.lookUp(named, { forEver: false });
       const outcome = before ?? (await this.#send({ ...kind, ...fields, id: named, valid_until_ms: until }));
       const meant = [toHex(fields.creditor), decimalOf(this.network, fields.amount_minor, asset), asset];
-      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${meant}`) throw idTaken(outcome);
+      if (`${[outcome.payee, outcome.amount, outcome.asset]}` !== `${meant}` || outcome.capturer !== null) throw idTaken(outcome);
       return finalUnless(mayWait, outcome);
     });
   }
@@ -140,33 +150,33 @@ export class Network {
     const found = await this.outcomeOf(payment);
     if (found === null) throw new Refused("NOT_WAITING", "this account has no payment with this id");
     if (found.final) return found;
-    const decision = await this.#send({
-      kind: "DECIDE",
-      id: idOf(null),
-      valid_until_ms: BigInt(Date.now() + this.#validity(false, null)),
-      payment: fromHex(found.digest),
-      creditor: fromHex(found.payee),
-      asset: found.asset,
-      amount_minor: minorOf(this.network, found.amount, found.asset),
-      verdict: VERDICT_CANCEL,
-    });
-    if (decision.status !== "SETTLED" && decision.reason !== "NOT_WAITING") {
+    const { transaction } = proofFromBytes(utf8(found.receipt), "receipt");
+    const until = BigInt(Date.now() + this.#validity(false, null));
+    const about = { id: idOf(null), valid_until_ms: until, payment: fromHex(found.digest) };
+    const decision = await this.#send({ ...about, ...cancellationOf(transaction) });
+    if (decision.status !== "SETTLED" && !["NOT_WAITING", "NOT_PENDING"].includes(decision.reason)) {
       throw new Refused(decision.reason, "the ledger rejected the cancellation");
     }
     return { ...(await this.waitForOutcome(found, { timeoutMs: CLOCK_MARGIN_MS })), before: decision.status !== "SETTLED" };
   }
 
+  /** Returns the error for a request that the current keys have not signed, or null. */
+  async #distrust(asked) {
+    if (!(await this.rootKeys.haveSigned(asked))) return notSigned(asked, "current");
+    return (await isPayeesSplit(asked, this.nodes, this.needed)) ? null : notPayeesSplit();
+  }
+
   async #payRequest(asked, minor, named, mayWait) {
-    const signed = await this.rootKeys.haveSigned(asked);
+    const refusal = await this.#distrust(asked);
     for (let number = 0; number < ATTEMPTS_MAX; number++) {
       const id = attemptId(asked, this.account, number, named);
       // The request may have been paid while its credential was valid, so look it up anyway. A
       // payer who was only told to ask for a new request would pay twice.
-      const outcome = signed ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
-      if (outcome === null) throw notSigned(asked, "current");
+      const outcome = refusal === null ? await this.#attempt(asked, minor, id, mayWait) : await this.#servers.lookUp(id, { forEver: true });
+      if (outcome === null) throw refusal;
       const failedBefore = outcome.before && outcome.final && outcome.status !== "SETTLED";
       if (failedBefore) continue;
-      if (outcome.payee !== asked.payee) throw idTaken(outcome);
+      if (!paysRequest(outcome, asked)) throw idTaken(outcome);
       return finalUnless(mayWait, outcome);
     }
     throw new Refused("BAD_FIELD", "too many attempts were rejected; ask the payee for a new request");
@@ -175,7 +185,8 @@ export class Network {
   async #attempt(asked, minor, id, mayWait) {
     const now = Date.now(); // the deadline is measured from before the lookup
     const longest = Number(this.network.genesis.parameters.max_validity_ms);
-    const until = now + this.#validity(mayWait, null);
+    const plain = asked.capture === "automatic" && asked.split.length === 0;
+    const until = now + this.#validity(mayWait && plain, null);
     const reserved = until + Math.min(CLOCK_MS, longest / 10) < asked.madeMs + 2 * longest;
     const ended = now >= asked.untilMs;
     const before = await this.#servers.lookUp(id, { forEver: true }).catch((error) => {
@@ -185,6 +196,7 @@ export class Network {
     });
     if (before !== null) return before;
     if (ended) throw new Refused("SETTLE_BY_PASSED", "the request has expired; ask the payee for a new one");
+    if (!plain) return this.#send({ id, ...instructionFor(asked, this.account, minor, { nowMs: now, validUntilMs: until, mayWait }) });
     const fields = { creditor: asked.badge.account, amount_minor: minor, asset: asked.asset, id };
     if (mayWait) {
       const deadline = BigInt(Math.min(until, asked.untilMs));
@@ -234,6 +246,15 @@ export class Network {
 /** The fields that make a transaction a payment that may be held. */
 const holdable = (request) => ({ kind: "PAYMENT", priority: PRIORITY_NORMAL, request });
 
+/** Returns the fields of the transaction with which the payer cancels a pending payment. */
+function cancellationOf(payment) {
+  const own = legsOf(payment).filter((leg) => leg.own);
+  const [{ creditor, asset }] = own;
+  const total = own.reduce((sum, leg) => sum + (leg.asset === asset ? leg.amount_minor : 0n), 0n);
+  if (payment.kind !== "INSTRUCTION") return { kind: "DECIDE", creditor, asset, amount_minor: total, verdict: CANCEL };
+  return { kind: "RESOLVE", payer: payment.account, payment_id: payment.id, action: CANCEL, asset, amount_minor: total };
+}
+
 const idTaken = ({ place }) =>
   new Refused("ID_TAKEN", `this payment was not made: its id was already used by a different transaction, at ${place}`);
 
@@ -243,40 +264,3 @@ function finalUnless(mayWait, outcome) {
   const status = outcome.status.toLowerCase();
   throw new OutcomeUnknown(`an earlier payment with this id is ${status}; repeat this call later`);
 }
-
-/**
- * Runs `pay` with the given id, or with a random one if `id` is null. Errors carry the id, because
- * a retry without it would pay again.
- */
-async function underId(id, pay) {
-  const named = idOf(id);
-  try {
-    return await pay(named);
-  } catch (error) {
-    if (!Object.isExtensible(error)) throw error; // a signer hook may throw anything
-    error.id = id ?? toHex(named);
-    if (id === null && error instanceof OutcomeUnknown) error.message += `, with { id: "${error.id}" }`;
-    throw error;
-  }
-}
-
-function accountOf(text) {
-  const found = /^(?:0x)?([0-9a-f]{40})$/.exec(String(text).trim().toLowerCase());
-  if (found === null) throw new Refused("BAD_FIELD", `account must be 40 hex digits, not ${text}`);
-  return fromHex(found[1]);
-}
-
-/**
- * Returns a 32-byte id: random for null, decoded from 64 hex digits, or hashed from a text
- * reference.
- */
-function idOf(id) {
-  if (id === null) return crypto.getRandomValues(new Uint8Array(32));
-  const digits = String(id).replace(/^0x/i, "");
-  if (/^[0-9a-fA-F]{64}$/.test(digits)) return fromHex(digits.toLowerCase());
-  if (!/^[A-Za-z0-9._/:-]{1,64}$/.test(id) || /^[0-9a-fA-F]{40,}$/.test(digits) || /^[0-9a-fA-F]+(-[0-9a-fA-F]+){4}$/.test(digits)) {
-    throw new Refused("BAD_FIELD", "id must be 64 hex digits, or 1 to 64 letters, digits and . _ / : -");
-  }
-  return tagged("payment-reference", utf8(id));
-}
-

@@ -2,7 +2,9 @@
 // its transaction.
 
 import { equal } from "./bytes.js";
-import { isLater } from "./document.js";
+import { isLater, writtenKind } from "./document.js";
+import { RESERVING, checkInstruction } from "./instruction_outcomes.js";
+import { isAuthorization, legsOf } from "./legs.js";
 import { leafHash } from "./merkle.js";
 import { reasonOf } from "./reasons.js";
 import { expect } from "./refused.js";
@@ -20,7 +22,7 @@ export const WAITS_FOR = new Map([
 ]);
 const DECISIONS = ["ALLOW", "REPORT", "HOLD", "REJECT"];
 const HOLD = DECISIONS.indexOf("HOLD");
-const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT"];
+const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT", "SEIZE", "REDEEM"];
 
 /** Returns whether an outcome is version 2, which has two additional fields. */
 const isSecond = (outcome) => outcome.moved_minor !== undefined;
@@ -30,12 +32,6 @@ export const encodeOutcome = (outcome) => (isSecond(outcome) ? OUTCOME_2 : OUTCO
 
 /** Returns whether an earlier block ordered the transaction, which was then held or queued. */
 export const endedLater = (outcome) => isSecond(outcome) && outcome.cause !== "TRANSACTION";
-
-/**
- * Returns the minor units that a payment moved, or null if the outcome does not record them. In
- * that case it moved the signed amount or nothing.
- */
-export const movedIn = (outcome) => outcome.moved_minor?.[0] ?? null;
 
 export function checkOutcome(receipt) {
   const { transaction, outcome, block: { header } } = receipt;
@@ -48,13 +44,14 @@ export function checkOutcome(receipt) {
   );
   const known = !isLater(transaction);
   if (known) {
-    expect(outcome.kind === transaction.kind, "the outcome is about another kind");
+    expect(outcome.kind === writtenKind(transaction), "the outcome is about another kind");
     expect(equal(outcome.account, transaction.account), "the outcome is about another account");
     expect(equal(outcome.id, transaction.id), "the outcome is about another id");
     checkWaiting(receipt);
   }
   checkStatus(receipt);
   if (known) {
+    checkForm(receipt);
     if (isSecond(outcome)) checkMoved(transaction, outcome);
     const opens = outcome.status === "SETTLED" && transaction.kind === "OPEN_ACCOUNT";
     expect(outcome.opened.length === (opens ? 20 : 0), "the outcome opens what it cannot open");
@@ -66,9 +63,9 @@ export function checkOutcome(receipt) {
 function checkWaiting({ transaction, outcome, block: { header } }) {
   const interim = WAITS_FOR.has(outcome.status);
   const settled = outcome.status === "SETTLED";
-  const waits = transaction.kind === (isSecond(outcome) ? "PAYMENT" : "TRANSFER");
+  const waits = (isSecond(outcome) ? ["PAYMENT", "INSTRUCTION"] : ["TRANSFER"]).includes(transaction.kind);
   expect(waits || !(interim || endedLater(outcome)), "only a payment can wait");
-  if (transaction.kind === "TRANSFER" && (interim || settled)) {
+  if (["TRANSFER", "INSTRUCTION"].includes(transaction.kind) && (interim || settled)) {
     const late = 0n < transaction.settle_by_ms && transaction.settle_by_ms < header.time_ms;
     expect(!late, `the payment ${interim ? "waits" : "was settled"} after settle_by_ms`);
   }
@@ -103,6 +100,20 @@ function checkStatus(receipt) {
   }
 }
 
+/** Checks the outcomes that depend on an instruction's form, and that nothing else has them. */
+function checkForm(receipt) {
+  const { transaction, outcome, block: { header } } = receipt;
+  const code = reasonOf(outcome.reason)?.code;
+  const reserves = RESERVING.includes(code);
+  if (transaction.kind !== "INSTRUCTION") {
+    expect(!reserves, "only an instruction can await a capture or a counterparty");
+    return;
+  }
+  checkInstruction(transaction, outcome, code, header.time_ms);
+  const allowed = (findingsOf(receipt) ?? []).every((finding) => DECISIONS.indexOf(finding.outcome) < HOLD);
+  expect(allowed || !reserves, "the funds are reserved although a finding forbids it");
+}
+
 const causeIsLater = (outcome) => typeof outcome.cause === "bigint";
 
 /** Returns the payment's AML findings, or null if they are not disclosed. */
@@ -117,13 +128,19 @@ function findingsOf({ outcome, findings: shown }) {
 
 /**
  * Checks the moved amount: the signed amount if settled, possibly part of it if a hold was posted,
- * and otherwise nothing.
+ * and otherwise nothing. An instruction lists every leg, with 0 for its counterparty's.
  */
 function checkMoved(transaction, { status, cause, moved_minor: moved }) {
   const moves = status === "SETTLED" && MOVES_MONEY.includes(transaction.kind);
   const parts = cause === "POSTED" || typeof cause === "bigint";
   const part = parts && 0n < moved[0] && moved[0] < transaction.amount_minor;
-  const fits = moves ? moved.length === 1 && (moved[0] === transaction.amount_minor || part) : moved.length === 0;
+  let fits = moves ? moved.length === 1 && (moved[0] === transaction.amount_minor || part) : moved.length === 0;
+  if (status === "SETTLED" && transaction.kind === "INSTRUCTION") {
+    const legs = legsOf(transaction);
+    const captured = (leg, at) => 0n < moved[at] && moved[at] <= leg.amount_minor;
+    const whole = (leg, at) => moved[at] === (leg.own ? leg.amount_minor : 0n);
+    fits = moved.length === legs.length && legs.every(isAuthorization(transaction) ? captured : whole);
+  }
   expect(fits, "the outcome moves another amount than was signed");
 }
 

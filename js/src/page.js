@@ -3,8 +3,8 @@
 
 import { toHex } from "./bytes.js";
 import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes, spreadOut } from "./document.js";
-import { movedIn } from "./outcome.js";
-import { amountOf, heldIn, nameOf, sawIn } from "./values.js";
+import { instant, transactionFacts } from "./facts.js";
+import { heldIn, nameOf } from "./values.js";
 import { verdictOf } from "./verdict.js";
 import { EXIT_INTERIM, networkOf } from "./verify.js";
 
@@ -104,7 +104,7 @@ function say(manner, sentence) {
 function facts(verdict, kind, file) {
   const network = networkOf(genesisFromBytes(files.genesis));
   const rows = [
-    ...(kind === "record" ? [] : payment(proofFromBytes(file, kind), network.genesis)),
+    ...(kind === "record" ? [] : transactionFacts(proofFromBytes(file, kind), network.genesis)),
     ["genesis hash", toHex(network.hash)],
     ["height", String(verdict.height)],
     ["block time", instant(verdict.time_ms)],
@@ -119,36 +119,6 @@ function facts(verdict, kind, file) {
     add(element("facts"), "dt", name);
     add(element("facts"), "dd", value);
   }
-}
-
-/**
- * Returns the payer, payee and amount. A valid proof may be for a different payment than the reader
- * expects.
- */
-function payment({ transaction, outcome, findings }, { assets }) {
-  const { kind, account, id, creditor, asset, amount_minor: signed } = transaction;
-  const rows = [["kind", kind], ["account", toHex(account)], ["id", toHex(id)]];
-  if (creditor === undefined) return rows;
-  const amount = (minor) => amountOf(minor, asset, assets);
-  if (kind === "DECIDE") return [...rows, ...decision(transaction, amount(signed))];
-  const found = findings?.findings ?? outcome?.findings ?? [];
-  const moved = outcome === undefined ? null : movedIn(outcome);
-  const part = moved === null || moved === signed ? [] : [["originally held", amount(signed)]];
-  return [["amount", amount(moved ?? signed)], ...part, ["creditor", toHex(creditor)], ...rows, ...found.map((each) => sawIn(each, amount))];
-}
-
-/**
- * Returns the details of a decision on a held payment. A decision's receipt does not prove a
- * payment.
- */
-function decision({ payment: digest, creditor, verdict }, amount) {
-  const said = { 1: "released", 2: "denied", 3: "cancelled" }[verdict];
-  return [["decision", said], ["payment amount", amount], ["payee", toHex(creditor)], ["payment digest", toHex(digest)]];
-}
-
-function instant(timeMs) {
-  const date = new Date(Number(timeMs));
-  return Number.isNaN(date.getTime()) ? `${timeMs} ms` : date.toISOString();
 }
 
 for (const which of ["genesis", "receipt"]) {

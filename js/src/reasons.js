@@ -82,12 +82,43 @@ const TABLE = [
   [168n, "NOT_APPROVED", true, "The account is not the approved service for this type of attestation."],
   [169n, "A_PERSON_DECIDES", true, "The payment is held for manual review by the payer's bank. Its funds are reserved in the meantime."],
   [170n, "PAYMENT_DIFFERS", true, "The payee, asset or amount in the decision does not match the held payment."],
+  [201n, "DECLINED", true, "The payment was declined and no money moved. Contact the payer's bank."],
+  [202n, "LIMIT_EXCEEDED", true, "The payment exceeds a limit of the paying account or its owner."],
+  [203n, "ENDORSEMENT_MISSING", true, "This transaction requires a second person, with a different account and different keys, to endorse it first."],
+  [204n, "ALREADY_LINKED", true, "The account already belongs to another customer, and cannot be moved."],
+  [205n, "TOO_MANY_ACCOUNTS", true, "The customer would have more than the maximum of 32 accounts."],
+  [206n, "NO_CUSTOMER", true, "The account is not linked to a customer."],
+  [207n, "NO_RESTRICTION", true, "The account has no restriction with this reference that the sender can lift or seize under."],
+  [208n, "TOO_MANY_RESTRICTIONS", true, "The account or customer already has the maximum of 16 restrictions from this sender."],
+  [209n, "NOT_A_BLOCKED_ACCOUNT", true, "A bank can seize money only into one of its own accounts whose debits are stopped."],
+  [210n, "UNDER_ORDER", true, "The money is subject to an order of the freeze authority, which the bank cannot override."],
+  [220n, "AWAITING_CAPTURE", true, "The payment is authorized. Its funds are reserved until it is captured, is voided or expires."],
+  [221n, "AWAITING_COUNTERPARTY", true, "This side of the deal is committed. Its funds are reserved until the counterparty commits."],
+  [222n, "VOIDED", true, "The authorization was voided. The reserved funds were returned to the payer."],
+  [223n, "AUTHORIZATION_EXPIRED", true, "The authorization expired before it was captured, and can no longer be captured."],
+  [224n, "UNMATCHED", true, "The counterparty did not commit before the deal's deadline. The reserved funds were returned."],
+  [225n, "NOT_PENDING", true, "There is no such pending payment that this account can act on in this way."],
+  [226n, "ALREADY_CAPTURED", true, "The authorization has already been captured. It can be captured only once."],
+  [227n, "CAPTURE_TOO_LARGE", true, "The amount exceeds the authorized amount."],
+  [228n, "NOT_CANCELLABLE", true, "The payer cannot cancel an authorization. The payee or the payer's bank can void it."],
+  [229n, "TERMS_DIFFER", true, "The counterparty committed to this deal with different legs or a different deadline."],
+  [230n, "ALREADY_COMMITTED", true, "This account has already committed to this deal."],
+  [231n, "DEAL_SETTLED", true, "This deal has already settled."],
+  [232n, "QUEUES_NOT_ENABLED", true, "The network's protocol level does not support queued or timed payments yet."],
+  [240n, "REVOKED", true, "The payer's bank removed the payment from its queue, or replaced the keys that signed it. No money moved."],
+  [241n, "NOT_FUNDED", true, "The payment was still queued at its deadline. No money moved."],
+  [242n, "QUEUE_FULL", true, "The bank's queue for this asset is full (1,000 payments, from at most 4 accounts). Add funds or cancel queued payments, then pay again with a new id."],
+  [243n, "AFTER_CUSTOMER_CUTOFF", true, "The customer cut-off of the business day has passed. Pay again on the next business day."],
+  [244n, "AFTER_INTERBANK_CUTOFF", true, "The interbank cut-off of the business day has passed. Pay again on the next business day."],
+  [245n, "BUSINESS_DAY_CLOSED", true, "No business day is open for this asset. Pay again after the opening, or give an earliest time within a business day."],
+  [246n, "UNSETTLED_AT_CLOSE", true, "The payment was still queued when the business day closed. No money moved."],
+  [247n, "CALENDAR_CONFLICT", true, "The change conflicts with the asset's calendar. A day that is open can only be extended, a day that has closed cannot be changed, and days cannot overlap."],
+  [248n, "AWAITING_EARLIEST_TIME", true, "The payment is queued until its earliest settlement time."],
+  [249n, "BEHIND_IN_QUEUE", true, "The payment is queued behind an urgent or high-priority payment of the same account."],
+  [250n, "NOT_A_SETTLEMENT_ACCOUNT", true, "Only a bank's root account or settlement account can send a payment with an earliest time."],
 ];
 
-/**
- * Reasons from this number on belong to later releases. Files write them as numbers, with no
- * message.
- */
+/** Files write the reasons from this number on as numbers, so that earlier releases can read them. */
 export const FIRST_BY_NUMBER = 200n;
 
 /** The reasons, by code. */
@@ -98,6 +129,8 @@ export const REASONS = new Map(
 /** Returns an outcome's reason from its code or number, or null if it has none. */
 export const reasonOf = (said) => {
   if (typeof said !== "bigint") return REASONS.get(said) ?? null;
+  const known = Array.from(REASONS.values()).find(({ number }) => number === said);
+  if (known !== undefined) return known;
   const sentence = "This release does not know the reason; a newer one says it in words.";
   return { number: said, code: `REASON_${said}`, onLedger: true, sentence };
 };

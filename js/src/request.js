@@ -6,6 +6,9 @@ import { hashBadge } from "./eip712.js";
 import { verifySpend } from "./keys.js";
 import { arrayHead, binary, integer, text as packed, truth } from "./msgpack.js";
 import { Refused } from "./refused.js";
+import { PENDING_MS_MAX, termsFault } from "./request_terms.js";
+import { bytes, int, list, struct } from "./schema.js";
+import { AMOUNT } from "./shapes.js";
 import { isName } from "./text.js";
 import { unpacked } from "./unpacking.js";
 
@@ -15,6 +18,13 @@ const CLOCK_MS = 300_000;
 const BREAK = /[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+/;
 /** Limits of the Python SDK: breaks that are tried as the end of a request, and its length. */
 const [BREAKS_MAX, LETTERS_MAX] = [256, 4_096];
+/** The fields that version 2 appends to a request. */
+const TERMS = struct("Terms", {
+  capture_s: int(0n, BigInt(PENDING_MS_MAX / 1000)),
+  shares: list(struct("Share", { account: bytes(20), amount_minor: AMOUNT }), 0, 16),
+  key: bytes(0, 33),
+  signature: bytes(0, 64),
+});
 const wrong = (detail) => new Refused("BAD_FIELD", detail);
 
 /**
@@ -49,6 +59,8 @@ export function notSigned({ bank }, which) {
 export function uncheckedRequest(text, network, nowMs = Date.now()) {
   const request = decoded(text);
   if (!isName(request.reference) || !isName(request.name)) throw wrong("the request contains non-printable characters");
+  const fault = request.version === 2 ? termsFault(request) : null;
+  if (fault !== null) throw wrong(fault);
   if (request.chain !== network.chain) throw new Refused("WRONG_CHAIN", "the request is for another network");
   if (request.madeMs > nowMs + CLOCK_MS) throw wrong("the request is dated in the future; check this machine's clock");
   const bank = bankOf(request, network);
@@ -85,19 +97,24 @@ function decodedLetters(letters) {
     const joined = bytesOf(letters);
     const raw = joined.subarray(0, -4);
     if (!equal(tagged("short-text", raw).subarray(0, 4), joined.subarray(-4))) return null;
+    if (raw[1] > 2 && raw[1] < 16) throw new Refused("NOT_AT_THIS_LEVEL", "this payment request has a newer format; upgrade tallystick to pay it");
     return fieldsOf(unpacked(raw));
   } catch (error) {
+    if (error.code === "NOT_AT_THIS_LEVEL") throw error;
     if (!(error instanceof Refused || error instanceof TypeError)) throw error;
     return null;
   }
 }
 
-function fieldsOf([form, chain, badge, asset, amount, several, made, until, secret, reference]) {
-  if (form !== 1n) throw wrong("");
+function fieldsOf([form, chain, badge, asset, amount, several, made, until, secret, reference, ...more]) {
+  if (form !== 2n && (form !== 1n || more.length > 0)) throw wrong("");
+  const terms = form === 2n ? TERMS.unpack(more) : null;
+  const committed = terms === null ? [] : [integer(terms.capture_s), TERMS.fields.shares.encode(terms.shares)];
   const [account, bank, name, badgeUntil, signatures] = badge;
   const asked = [integer(form), integer(chain), binary(account), packed(utf8(asset)), integer(amount), truth(several)];
   const when = [integer(made), integer(until), binary(secret), packed(utf8(reference))];
   return {
+    version: Number(form),
     chain,
     badge: { account, bank, name, until_ms: badgeUntil * 1000n, signatures },
     payee: toHex(account),
@@ -108,7 +125,11 @@ function fieldsOf([form, chain, badge, asset, amount, several, made, until, secr
     madeMs: Number(made) * 1000,
     untilMs: Number(until) * 1000,
     reference,
-    commitment: tagged("payment-request", concat(arrayHead(10), ...asked, ...when)),
+    commitment: tagged("payment-request", concat(arrayHead(10 + committed.length), ...asked, ...when, ...committed)),
+    capture: terms?.capture_s ? "manual" : "automatic",
+    captureWithinMs: Number(terms?.capture_s ?? 0) * 1000,
+    split: (terms?.shares ?? []).map((share) => ({ account: toHex(share.account), amountMinor: share.amount_minor })),
+    ...(terms === null ? {} : { key: terms.key, signature: terms.signature }),
   };
 }
 
@@ -120,7 +141,7 @@ export const attemptId = ({ commitment }, payer, number, named = new Uint8Array(
   tagged("payment-attempt", concat(arrayHead(4), binary(commitment), binary(fromHex(payer)), binary(named), integer(number)));
 
 function bytesOf(letters) {
-  const bytes = new Uint8Array(Math.floor((letters.length * 5) / 8));
+  const decoded = new Uint8Array(Math.floor((letters.length * 5) / 8));
   let held = 0;
   let bits = 0;
   let at = 0;
@@ -129,8 +150,8 @@ function bytesOf(letters) {
     bits += 5;
     if (bits >= 8) {
       bits -= 8;
-      bytes[at++] = (held >> bits) & 0xff;
+      decoded[at++] = (held >> bits) & 0xff;
     }
   }
-  return bytes;
+  return decoded;
 }

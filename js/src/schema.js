@@ -4,6 +4,7 @@
 // Each type is { read(json, readable), write(value, readable), encode(value) } over the verifier's
 // values: BigInt, Uint8Array, string, boolean, null, arrays and plain objects. Genesis and record
 // files (`readable`) allow only lowercase hex, and use numbers where receipts use names.
+// The types that occur in transactions also have unpack(value), which validates decoded msgpack.
 // Non-canonical values in a receipt are detected afterwards, by comparing its text.
 
 import { concat, fromHex, toHex, utf8 } from "./bytes.js";
@@ -22,7 +23,7 @@ export function int(low, high) {
     if (typeof value !== "bigint" || value < low || value > high) throw malformed(`${where}: expected an integer within the allowed range`);
     return value;
   };
-  return { read: (json, readable, where) => within(json, where), write: (value) => value, encode: integer, within };
+  return { read: (json, readable, where) => within(json, where), write: (value) => value, encode: integer, within, unpack: within };
 }
 
 /**
@@ -36,7 +37,7 @@ export function minor(low, high) {
     if (typeof json !== "string" || !/^[0-9]{1,19}$/.test(json)) throw malformed(`${where}: expected a decimal string`);
     return plain.within(BigInt(json), where);
   };
-  return { read, write: (value, readable) => (readable ? value : value.toString()), encode: integer };
+  return { read, write: (value, readable) => (readable ? value : value.toString()), encode: integer, unpack: plain.unpack };
 }
 
 export function bytes(low, high = low) {
@@ -46,7 +47,8 @@ export function bytes(low, high = low) {
     if (value.length < low || value.length > high) throw malformed(`${where}: wrong length`);
     return value;
   };
-  return { read, write: toHex, encode: binary };
+  const unpack = (value) => read(value instanceof Uint8Array ? toHex(value) : null, true);
+  return { read, write: toHex, encode: binary, unpack };
 }
 
 /** A string of `low` to `high` code points that matches `pattern`. */
@@ -56,7 +58,7 @@ export function text(low, high, pattern = /^/) {
     if (length < low || length > high || !pattern.test(json)) throw malformed(`${where}: expected a string of the allowed length and format`);
     return json;
   };
-  return { read, write: (value) => value, encode: (value) => packedText(utf8(value)) };
+  return { read, write: (value) => value, encode: (value) => packedText(utf8(value)), unpack: read };
 }
 
 /** A number or string that must be one of `values`. */
@@ -75,6 +77,7 @@ export const bool = {
   },
   write: (value) => value,
   encode: truth,
+  unpack: (value) => bool.read(value),
 };
 
 /**
@@ -104,6 +107,10 @@ export function list(item, low, high) {
     read,
     write: (values, readable) => values.map((each) => item.write(each, readable)),
     encode: (values) => concat(arrayHead(values.length), ...values.map(item.encode)),
+    unpack(values) {
+      if (!Array.isArray(values) || values.length < low || values.length > high) throw malformed("expected an array of the allowed length");
+      return values.map((each) => item.unpack(each));
+    },
   };
 }
 
@@ -124,6 +131,12 @@ export function struct(name, fields, tag = null) {
   const head = concat(arrayHead(entries.length + (tag === null ? 0 : 1)), ...(tag === null ? [] : [integer(tag)]));
   return {
     fields,
+    tag,
+    unpack(values) {
+      const first = tag === null ? 0 : 1;
+      if (!Array.isArray(values) || values.length !== first + entries.length) throw malformed(`${name}: a field is missing or unknown`);
+      return Object.fromEntries(entries.map(([field, type], at) => [field, type.unpack(values[first + at])]));
+    },
     read(json, readable) {
       if (!(json instanceof Map)) throw malformed(`${name}: expected an object`);
       if (json.size !== entries.length || !entries.every(([field]) => json.has(field))) {

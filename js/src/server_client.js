@@ -6,12 +6,12 @@ import { equal, toHex, utf8 } from "./bytes.js";
 import { encodeTransaction, proofFromBytes } from "./document.js";
 import { gather, hedge } from "./gather.js";
 import { parse, write } from "./json.js";
-import { movedIn } from "./outcome.js";
+import { isAuthorization, paidLegsOf } from "./legs.js";
 import { Refused } from "./refused.js";
 import { OutcomeUnknown } from "./unknown.js";
 import { verifyReceipt } from "./verify.js";
 
-const PAYMENT_KINDS = ["TRANSFER", "PAYMENT"];
+const PAYMENT_KINDS = ["TRANSFER", "PAYMENT", "INSTRUCTION"];
 const UNAUTHORISED = ["UNKNOWN_ACCOUNT", "WRONG_KEYS"];
 const NO_ID = [...UNAUTHORISED, "ID_TAKEN"];
 /**
@@ -77,17 +77,21 @@ export class ServerClient {
     if (sent !== null && UNAUTHORISED.includes(verdict.reason) && toHex(encodeTransaction(transaction)) !== sent.raw) {
       throw new Error("a node returned the receipt of a copy signed with other keys");
     }
-    const paid = PAYMENT_KINDS.includes(transaction.kind) ? transaction : {};
-    const moved = verdict.status === "SETTLED" && paid.asset ? (movedIn(outcome) ?? paid.amount_minor) : 0n;
+    const legs = PAYMENT_KINDS.includes(transaction.kind) ? paidLegsOf(proof).filter((leg) => leg.own) : [];
+    const amounts = (asset, some) => {
+      const total = (name) => decimalOf(this.network, some.reduce((sum, leg) => sum + leg[name], 0n), asset);
+      return { amount: total("amount_minor"), moved: total("moved_minor"), asset };
+    };
+    const asset = legs[0]?.asset;
     return {
       status: verdict.status,
       final: outcome.final,
       reason: verdict.reason,
       payer: this.account,
-      payee: toHex(paid.creditor ?? new Uint8Array()),
-      amount: decimalOf(this.network, paid.amount_minor ?? 0n, paid.asset),
-      moved: decimalOf(this.network, moved, paid.asset),
-      asset: paid.asset,
+      payee: legs.length === 1 ? toHex(legs[0].creditor) : "",
+      ...amounts(asset, legs.filter((leg) => leg.asset === asset)),
+      legs: legs.map((leg) => ({ payee: toHex(leg.creditor), ...amounts(leg.asset, [leg]) })),
+      capturer: isAuthorization(transaction) ? toHex(transaction.capturer) : null,
       place: `${outcome.height}-${outcome.index}`,
       id: toHex(outcome.id),
       digest: toHex(outcome.digest),

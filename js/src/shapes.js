@@ -39,13 +39,11 @@ const KINDS = [
   "ATTEST",
   "APPOINT",
 ];
-/**
- * The number of known kinds. Higher kinds are from later releases, and appear as a number and
- * bytes.
- */
+/** The number of kinds that files write by name. Higher kinds appear as a number and bytes. */
 export const KINDS_NAMED = BigInt(KINDS.length);
 const rules = (last) => names(1, ...Array.from({ length: last }, (_, at) => `R${String(at + 1).padStart(2, "0")}`));
-const REASON_NUMBERS = new Map([[null, 0n], ...Array.from(REASONS.values(), (each) => [each.code, each.number])]);
+const NAMED_REASONS = Array.from(REASONS.values()).filter(({ number }) => number < FIRST_BY_NUMBER);
+const REASON_NUMBERS = new Map([[null, 0n], ...NAMED_REASONS.map((each) => [each.code, each.number])]);
 
 export const MEMBER = struct("Member", { id: U16, name: NAME, participant: U32, vote_key: HASH, tls_key_hash: HASH });
 export const SPARE = struct("Spare", { id: U16, participant: U32 });

@@ -45,11 +45,19 @@ function next(reader, depth) {
 function taken(reader, length) {
   const end = reader.at + Number(length);
   if (end > reader.bytes.length) throw malformed("unexpected end of data");
-  const bytes = reader.bytes.slice(reader.at, end);
+  const bytes = Uint8Array.from(reader.bytes.subarray(reader.at, end));
   reader.at = end;
   return bytes;
 }
 
+function text(reader, length) {
+  const bytes = taken(reader, length);
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch {
+    throw malformed("a string is not UTF-8");
+  }
+}
+
 const number = (reader, size) => taken(reader, size).reduce((value, byte) => (value << 8n) | BigInt(byte), 0n);
-const text = (reader, length) => new TextDecoder("utf-8", { fatal: true }).decode(taken(reader, length));
 const list = (reader, length, depth) => Array.from({ length: Number(length) }, () => next(reader, depth + 1));

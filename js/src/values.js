@@ -111,7 +111,7 @@ export function amountOf(minor, asset, assets) {
  */
 export function sawIn(finding, amount) {
   const { rule, version, outcome, unit = "MINOR", window_s: window = 0n } = finding;
-  const write = { MINOR: amount, COUNT: String, BASIS_POINTS: (part) => `${part} bp`, SECONDS: (time) => `${time} s` }[unit];
+  const write = { MINOR: amount, COUNT: String, BASIS_POINTS: (part) => `${part} bp`, SECONDS: (time) => `${time} s` }[unit] ?? String;
   const saw = write(finding.observed ?? finding.observed_minor);
   const threshold = write(finding.threshold ?? finding.threshold_minor);
   const over = window === 0n ? "" : window === EVER_S ? " since the account was opened" : ` in ${window} s`;

@@ -1,10 +1,12 @@
 // Verifies a proof file against a genesis file. The page, the npm package and the tests all use it.
 
+import { decimalOf } from "./amounts.js";
+import { toHex } from "./bytes.js";
 import { genesisFromBytes, kindOf, proofFromBytes, recordFromBytes } from "./document.js";
+import { paidLegsOf } from "./legs.js";
 import { Refused } from "./refused.js";
 import { EXIT_INTERIM, networkOf, verifyAbsence, verifyReceipt, verifyRecord } from "./verify.js";
 
-const MOVES_MONEY = ["ISSUE", "TRANSFER", "PAYMENT"];
 const VERIFY = { receipt: verifyReceipt, absence: verifyAbsence, record: verifyRecord };
 
 /**
@@ -20,13 +22,23 @@ export function verdictOf(proofBytes, genesisBytes) {
 /**
  * The npm package's `verdictOf`. `genuine`: the proof verifies. `ok`: it also states a final
  * result, so a held payment is not ok. `paid`: it proves a settled payment of a known kind.
+ * `legs`: the amounts that it proves were paid.
  */
 export function paymentVerdictOf(proofBytes, genesisBytes) {
   const verdict = verdictOf(proofBytes, genesisBytes);
   const genuine = verdict.ok === true;
-  const kind = () => proofFromBytes(proofBytes, "receipt").transaction.kind;
-  const paid = verdict.status === "SETTLED" && MOVES_MONEY.includes(kind());
-  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, paid };
+  const legs = verdict.status === "SETTLED" ? paidIn(proofFromBytes(proofBytes, "receipt"), genesisFromBytes(genesisBytes)) : [];
+  return { ...verdict, genuine, ok: genuine && verdict.exit_code !== EXIT_INTERIM, paid: legs.length > 0, legs };
+}
+
+function paidIn(receipt, genesis) {
+  const shown = ({ debtor, creditor, asset, moved_minor: moved }) => ({
+    payer: toHex(debtor),
+    payee: toHex(creditor),
+    amount: decimalOf({ genesis }, moved, asset),
+    asset,
+  });
+  return paidLegsOf(receipt).filter((leg) => leg.own).map(shown);
 }
 
 /** Like `verdictOf`, for a network whose genesis file has already been parsed. */

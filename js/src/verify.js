@@ -7,10 +7,11 @@
 
 import { absenceSteps } from "./absence.js";
 import { compare, concat, equal, tagged, toHex } from "./bytes.js";
-import { encodeTransaction, isLater } from "./document.js";
+import { encodeTransaction, isLater, undecodable } from "./document.js";
 import { digestOf, domainSeparator } from "./eip712.js";
 import { fieldFault } from "./fields.js";
 import { isLowS, verifySpend } from "./keys.js";
+import { kindNamed } from "./kinds.js";
 import { checkCertificate, memberSet } from "./members.js";
 import { leafHash, rootOfPath, verifyInclusion } from "./merkle.js";
 import { binary, integer } from "./msgpack.js";
@@ -186,7 +187,7 @@ function transactionSteps(receipt, network) {
   const waited = endedLater(outcome);
   const about = isLater(transaction)
     ? [
-        ["transaction", () => checkLater(transaction.bytes, outcome, network)],
+        ["transaction", () => checkLater(transaction, outcome, network)],
         ["identity", () => checkBytes(bodyId, outcome)],
       ]
     : [
@@ -219,7 +220,9 @@ function checkNetwork(transaction, header, { chain, genesis }, waited) {
 /**
  * Checks a transaction of a kind from a later release, using only the prefix that all kinds share.
  */
-function checkLater(raw, { kind, account, id }, { chain, genesis }) {
+function checkLater(transaction, { kind, account, id }, { chain, genesis }) {
+  expect(kindNamed(transaction.kind) === undefined, undecodable(transaction));
+  const raw = transaction.bytes;
   const foreign = "the transaction is for another network, or not the outcome's";
   expect(typeof kind === "bigint", foreign); // the outcome's kind has a name, so it is not the transaction's
   const head = raw.subarray(0, raw[0] === 0xdc ? 3 : 1);

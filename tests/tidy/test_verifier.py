@@ -23,6 +23,8 @@ from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import blocks, genesis, membership, transactions
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
+from tallystick.network.wire.transactions.queues import BusinessDay
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 VERIFIER = ROOT / "network/proofs/verifier.py"
@@ -112,6 +114,8 @@ def structs() -> dict[str, type[Struct]]:
         for value in vars(module).values():
             take(value)
     for type_ in (Absence, AbsenceProof, Neighbour, ProvenRecord, StateProof, state_proof.Step, ClosedWindow, WindowsMark):  # fmt: skip
+        take(type_)
+    for type_ in (LimitSet, LimitRow, BusinessDay):
         take(type_)
     for name in ("Struct", "Envelope", "Bundle", "BundleItem", "Bundle2", "BundleItem2"):
         found.pop(name, None)

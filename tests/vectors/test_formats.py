@@ -7,6 +7,7 @@ specification fails a test.
 """
 
 import struct
+from base64 import b32decode
 from hashlib import sha256
 from itertools import pairwise
 from pathlib import Path
@@ -174,6 +175,7 @@ class Reader:
         name, fields = MESSAGE[transaction[0]]
         signed = transaction[2 : 2 + len(fields)]  # excludes attestations and signatures
         parts = [kind[:-2] for kind, _ in fields if kind[:-2] in ON_PAGE]
+        parts += [kind[:-2] for it in parts for kind, _ in ON_PAGE[it][1] if kind[:-2] in ON_PAGE]
         types = {each: ON_PAGE[each][1] for each in ("EIP712Domain", name, *parts)}
         signable = encode_typed_data(
             full_message={
@@ -261,6 +263,11 @@ def type_strings() -> dict[str, tuple[str, list[tuple[str, str]]]]:
         "NewTier",
         "NewAsset",
         "NewRole",
+        "TwoAbove",
+        "LimitSet",
+        "LimitRow",
+        "Leg",
+        "BusinessDay",
     )
     starts = tuple(f"{name}(" for name in names)
     found = [line[: line.index(")") + 1] for line in lines if line.startswith(starts)]
@@ -277,6 +284,19 @@ KINDS = {
     7: "RaiseLevel",
     8: "Change",
     9: "Payment",
+    10: "Decide",
+    11: "Attest",
+    12: "Appoint",
+    14: "ChangePolicy",
+    15: "LinkCustomer",
+    16: "Restrict",
+    17: "Seize",
+    18: "Instruction",
+    19: "Resolve",
+    20: "Redeem",
+    21: "ManageQueue",
+    22: "SetCalendar",
+    23: "ExtendDay",
 }
 ON_PAGE = type_strings()
 MESSAGE = {number: ON_PAGE[name] for number, name in KINDS.items()}
@@ -379,6 +399,19 @@ def test_a_stranger_with_the_key_opens_a_sealed_segment() -> None:
     assert data_key.hex() == segment["data_key"]
     assert AESGCM(data_key).decrypt(bytes(12), sealed, head + segment["name"].encode()) == plain
     assert msgspec.msgpack.decode(plain) == [[b"m/final", bytes(40)]]
+
+
+@pytest.mark.parametrize("name", ["manual", "split"])
+def test_the_commitment_of_a_version_2_request_follows_from_the_page_alone(name: str) -> None:
+    vector = PUBLISHED["request"][name]
+    letters = vector["text"].partition(":")[2]
+    raw = b32decode(letters + "=" * (-len(letters) % 8))[:-4]
+    version, chain, badge, *terms, key, signature = msgspec.msgpack.decode(raw)
+    committed = msgspec.msgpack.encode([version, chain, badge[0], *terms])
+    commitment = tagged("payment-request", committed)
+    assert (commitment.hex(), bool(key)) == (vector["commitment"], name == "split")
+    if key:
+        Reader(PUBLISHED).witnesses([[0, key, signature]], tagged("split-request", commitment))
 
 
 def test_the_name_of_a_shared_message_follows_from_the_page_alone() -> None:

@@ -34,7 +34,8 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tests.vectors.test_formats import PUBLISHED
 from tests.verifier.other import Other, Short, short
 from vectors.examples import Network
-from vectors.non_inclusion import certified
+from vectors.instructions import Cast
+from vectors.non_inclusion import certified, example_entries, shown_of
 
 pytestmark = pytest.mark.campaign
 
@@ -66,6 +67,12 @@ def published_absences() -> Iterator[bytes]:
     encoded += [case["absence"] for case in ABSENCES["refused"].values()]
     for each in encoded:
         yield absence_to_bytes(ABSENCE.decode(bytes.fromhex(each)))
+    network = Network()
+    closed = shown_of(network, example_entries(network))
+    later = [closed.absence(each) for each in Cast(network).kinds()]
+    yield from map(absence_to_bytes, later)
+    for raw in (b"\x91\x0d", later[0].transaction[:-1]):
+        yield absence_to_bytes(msgspec.structs.replace(later[0], transaction=raw))
 
 
 def test_every_published_absence_gets_our_verdict_sentence_by_sentence(other: Other) -> None:

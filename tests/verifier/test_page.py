@@ -211,6 +211,30 @@ def test_a_rules_finding_is_shown_with_its_very_amounts(opened: tuple[Page, Seen
     assert seen.errors == []
 
 
+@pytest.mark.parametrize(
+    ("name", "verdict", "shown"),
+    [
+        ("a split", "good", ["leg 1\n90.00 USD: paid\n", "leg 2\n10.00 USD: paid\n"]),
+        ("an authorization", "interim", ["captured\nnothing", "funds are reserved"]),
+        ("a partial capture", "good", ["captured\n95.00 USD", "returned to the payer\n25.00 USD"]),
+        ("a committed side", "interim", ["1000.00 BOND27: not paid", "998500.00 USD: not paid"]),
+        ("a declined transfer", "good", ["The payment was declined and no money moved."]),
+        ("a restriction", "good", ["adds\nno debits, blocked amount", "lifts\nmanual review"]),
+    ],
+)
+def test_legs_captures_and_reasons_are_shown_in_words(
+    opened: tuple[Page, Seen], name: str, verdict: str, shown: list[str]
+) -> None:
+    tab, seen = opened
+    case = case_named(f"levels 4 to 6: {name}")
+    drop(tab, "genesis", genesis_of(case))
+    drop(tab, "receipt", file_of(case))
+    expect(tab.locator(f"#verdict.{verdict}")).to_be_visible()
+    facts = tab.locator("#facts").inner_text()
+    assert [each for each in shown if each not in facts] == []
+    assert seen.errors == []
+
+
 def test_a_payment_that_waits_is_never_shown_as_its_end(opened: tuple[Page, Seen]) -> None:
     tab, seen = opened
     case = case_named("a payment waits for money")

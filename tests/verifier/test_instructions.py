@@ -1,0 +1,90 @@
+"""Tests that the npm package pays requests for manual capture and splits on real nodes."""
+
+import json
+from pathlib import Path
+
+import pytest
+from eth_account.messages import encode_typed_data
+from eth_utils.crypto import keccak
+from msgspec.structs import replace
+
+from tallystick.network.proofs.json_format import receipt_from_bytes
+from tallystick.network.proofs.verifier import verify_receipt
+from tallystick.testing import running_network
+from tallystick.wallet.core.payment_request import Share
+from tests.verifier.test_package import app, run
+from vectors.examples import witness_of
+
+__all__ = ["app"]  # pytest fixture
+pytestmark = pytest.mark.slow
+
+CALLS = """
+import { open, verdictOf } from "tallystick";
+import { readFileSync } from "node:fs";
+const [user, calls] = process.argv.slice(2);
+const bank = await open("tallystick-demo", { as: user });
+const said = [];
+for (const [method, ...words] of JSON.parse(calls)) {
+  const outcome = await bank[method](...words).catch(({ code, message }) => ({ code, message }));
+  const verdict = outcome.receipt && verdictOf(Buffer.from(outcome.receipt), readFileSync("tallystick-demo/genesis.json"));
+  said.push({ ...outcome, paid: verdict?.legs });
+}
+console.log(JSON.stringify(said, (_, value) => (typeof value === "bigint" ? Number(value) : value)));
+"""
+TYPED = """
+import { open } from "tallystick";
+const sign = ({ digest, typedData }) => {
+  console.log(JSON.stringify([Buffer.from(digest).toString("hex"), typedData]));
+  throw new Error("not signed");
+};
+const bank = await open("tallystick-demo", { as: "bank-a", signer: { sign }, account: process.argv[2] });
+await bank.payRequest(process.argv[3]).catch(() => null);
+"""
+WAITS = {"mayWait": True}
+
+
+def test_manual_capture_and_splits_are_paid_once(app: Path) -> None:
+    (app / "calls.js").write_text(CALLS)
+    (app / "typed.js").write_text(TYPED)
+
+    def calls(*made: tuple[object, ...], user: str = "bank-a") -> list[dict]:
+        return json.loads(run("node", "calls.js", user, json.dumps(made), folder=app))
+
+    with running_network(app / "tallystick-demo") as network:
+        network.raise_to_latest_level()
+        payer, seller = network.account("bank-a"), network.account("bank-c")
+        network.fund(payer, "500.00")
+        with network.blocking_wallet("bank-b") as shop, network.blocking_wallet("bank-a") as python:
+            manual = str(shop.request("120.00", "USD", "order-1", capture="manual"))
+            split = shop.request(
+                "100.00", "USD", "order-2", split={seller: "90.00", shop.account: "10.00"}
+            )
+            digest, typed = json.loads(run("node", "typed.js", payer.hex(), str(split), folder=app))
+            message = encode_typed_data(full_message=typed)
+            assert keccak(b"\x19\x01" + message.header + message.body).hex() == digest
+
+            altered = replace(split, shares=tuple(Share(it.account, 50_00) for it in split.shares))
+            stranger = witness_of(77, altered.split_digest)
+            signed = replace(altered, key=stranger.key, signature=stranger.signature)
+            *refused, terms, held, again, paid, repeated = calls(
+                *(("payRequest", str(each)) for each in (manual, altered, signed)),
+                ("confirmRequest", manual),
+                *[("payRequest", manual, None, WAITS)] * 2,
+                *[("payRequest", str(split))] * 2,
+            )
+            assert [each["code"] for each in refused] == ["BAD_FIELD", "BAD_FIELD", "BAD_SIGNATURE"]
+            assert (terms["capture"], terms["split"]) == ("manual", [])
+            assert (held["reason"], held["moved"], held["paid"]) == ("AWAITING_CAPTURE", "0.00", [])
+            assert (paid["status"], paid["moved"], len(paid["paid"])) == ("SETTLED", "100.00", 2)
+            for first, second in ((held, again), (paid, repeated)):
+                assert (second["before"], second["place"]) == (True, first["place"])
+            receipt = receipt_from_bytes(paid["receipt"].encode())
+            assert verify_receipt(receipt, network.file.genesis, payee=seller, amount="90.00")
+            assert python.pay_request(str(split)).settled_before
+
+            (cancelled,) = calls(("cancel", held["id"]))
+            assert cancelled["code"] == "NOT_CANCELLABLE"
+            shop.capture(python.pay_request(manual), "95.00", id="parcel-1")
+            (captured,) = calls(("payRequest", manual, None, WAITS))
+            assert (captured["status"], captured["amount"]) == ("SETTLED", "120.00")
+            assert captured["moved"] == captured["paid"][0]["amount"] == "95.00"
