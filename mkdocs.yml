@@ -99,6 +99,7 @@ nav:
       - operations/books-database.md
       - operations/books-cache.md
       - operations/checkpoints.md
+      - guides/audit-replay.md
       - operations/load-balancing.md
       - operations/api-gateways.md
       - operations/external-services.md

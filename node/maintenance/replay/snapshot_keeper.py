@@ -16,6 +16,7 @@ from typing import Final
 import structlog
 
 from tallystick.common.background_tasks import in_background
+from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
@@ -82,7 +83,9 @@ class SnapshotKeeper:
             pause_s = POLL_S
             if self._ledger.time_ms >= last_ms + self._policy.interval_ms:
                 try:
-                    last_ms = await self.write() or last_ms
+                    if (header := await self.write()) is not None:
+                        last_ms = header.time_ms
+                        _log.info("snapshot written", height=header.height)
                 except Exception as error:  # noqa: BLE001  # the observer must keep following
                     _log.error("snapshot not written", error=str(error))
                     pause_s = ERROR_PAUSE_S
@@ -95,8 +98,8 @@ class SnapshotKeeper:
             return newest.head().horizon.header.time_ms
         return self._ledger.genesis.created_ms
 
-    async def write(self) -> int | None:
-        """Write a snapshot of the last durable block and return that block's time. Return None if
+    async def write(self) -> Header | None:
+        """Write a snapshot of the last durable block and return its header. Return None if
         there is no suitable block yet, or if the service is stopping.
         """
         writer = await asyncio.to_thread(SnapshotWriter, self._policy.folder, self._keys())
@@ -110,8 +113,7 @@ class SnapshotKeeper:
         finally:
             await asyncio.to_thread(writer.discard)
         await asyncio.to_thread(thin, self._policy.folder, self._policy.bytes_max)
-        _log.info("snapshot written", height=height, bytes=writer.size_bytes)
-        return record.header.time_ms
+        return record.header
 
     def _copy(self, writer: SnapshotWriter) -> BlockRecord | None:
         """Copy the live rows, and return the block that they follow."""
