@@ -1,0 +1,41 @@
+"""Tests how `tallystick audit replay` refuses input that it cannot use."""
+
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick.cli.audit.commands import audit_app
+from tallystick.network.wire.genesis import genesis_to_json
+from tests.unit.node.core.lab import Lab
+from tests.unit.node.maintenance.backup.test_backup import made
+from tests.unit.node.maintenance.stage import grown, stored
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder, lab = tmp_path_factory.mktemp("audit"), grown()
+    made(lab, folder / "backup", stored(lab))
+    (folder / "genesis.json").write_bytes(genesis_to_json(lab.genesis))
+    (folder / "other.json").write_bytes(genesis_to_json(Lab(1).genesis))
+    (folder / "empty").mkdir()
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("", "name the folders to read"),
+        ("absent", "absent is not a directory"),
+        ("backup", "--genesis is required"),
+        ("empty --genesis genesis.json", "does not contain a ledger, a backup, an archive or"),
+        ("backup --genesis other.json", "is a backup of another network"),
+        ("backup --genesis genesis.json --from 999", "--from is 999, but the last block is"),
+    ],
+)
+def test_unusable_input_is_refused_with_the_reason(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, words: str, message: str
+) -> None:
+    monkeypatch.chdir(folder)
+    result = CliRunner().invoke(audit_app, ["replay", *words.split()])
+    assert (result.exit_code, message in result.output) == (1, True), result.output
