@@ -32,6 +32,7 @@ from tallystick.services.books.control_tables import (
     pending_tables,
 )
 from tallystick.services.books.control_tables import Number as Number  # noqa: PLC0414  # an explicit re-export
+from tallystick.services.books.queue_tables import QueueTables, queue_tables
 
 
 class BigTotal(TypeDecorator[int]):
@@ -191,6 +192,7 @@ class Tables:
     """
     pending: PendingTables
     controls: ControlTables
+    queues: QueueTables
 
 
 def tables_of(generation: int) -> Tables:
@@ -232,6 +234,7 @@ def tables_of(generation: int) -> Tables:
         holdings,
         pending_tables(metadata, generation),
         control_tables(metadata, generation),
+        queue_tables(metadata, generation),
     )
 
 

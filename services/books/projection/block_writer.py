@@ -21,8 +21,10 @@ from tallystick.services.books.projection.address_index import assign_addresses,
 from tallystick.services.books.projection.bank_flows import add_flows
 from tallystick.services.books.projection.bank_holdings import add_holdings
 from tallystick.services.books.projection.bulk_insert import insert_rows
+from tallystick.services.books.projection.calendars import write_calendars
 from tallystick.services.books.projection.controls import write_controls
 from tallystick.services.books.projection.pending import write_pending
+from tallystick.services.books.projection.queues import write_queues
 from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.row_builder import build_row_batch
 from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
@@ -112,6 +114,8 @@ def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]
     insert_rows(connection, tables.entries, sheet.entries)
     write_pending(connection, tables, sheet.pending)
     write_controls(connection, tables, sheet.controls)
+    write_queues(connection, tables.queues.queued, sheet.queues)
+    write_calendars(connection, tables.queues, sheet.calendars)
     insert_rows(
         connection,
         tables.stretches,

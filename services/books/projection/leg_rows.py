@@ -31,9 +31,11 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transfer,
 )
+from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.cursor import INDEX_BITS, INDEX_MAX
 from tallystick.services.books.projection.bank_flows import QUARTER_MS, Move, NettingPass
+from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import (
     ControlEvent,
     ScreeningHit,
@@ -172,8 +174,9 @@ class BlockRows:
         transaction, outcome = self.sheet.pending.transactions[ended.digest], self._outcome(at)
         postings = postings_of(transaction, outcome)
         legs = _with_effects(ended.kind, legs_of(transaction, ended.status), postings)
-        is_netted = ended.status == _SETTLED and was_queued(transaction, outcome)
-        return _Ending(at, transaction, ended, legs, is_netted)
+        if is_queued := was_queued(transaction, outcome):
+            self.sheet.queues.removed.append(ended.digest)
+        return _Ending(at, transaction, ended, legs, is_queued and ended.status == _SETTLED)
 
     def _write_legs(
         self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]
@@ -241,6 +244,10 @@ class BlockRows:
                 self.carried.existing[founded.code] = self.carried.codes[founded.code]
         if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize):
             self.sheet.controls.append(ControlEvent(at, transaction))
+        if isinstance(transaction, ManageQueue):
+            self.sheet.queues.moves.append((at, transaction))
+        if isinstance(transaction, SetCalendar | ExtendDay):
+            self.sheet.calendars.append(CalendarChange(at, self.block.header.time_ms, transaction))
 
     def _begin(self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegRow]) -> None:
         """Add the rows for a payment that becomes pending."""
@@ -249,6 +256,9 @@ class BlockRows:
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
         pending.begin(at, ended.digest, state, transaction, self.block.bodies[at & INDEX_MAX])
+        if ended.status == Status.QUEUED:
+            bank = accounts[ended.account][1]
+            self.sheet.queues.add(at, self.block.header.time_ms, ended.digest, bank, transaction)
         for leg in legs:
             payee = accounts[present(leg.payee, "a pending payment has no payee")][0]
             paid = accounts[leg.payer][0], payee, self.carried.existing[leg.asset], leg.amount_minor

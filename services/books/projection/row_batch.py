@@ -5,8 +5,10 @@ from typing import Any, Final
 
 from tallystick.network.wire.transactions import NewAsset
 from tallystick.services.books.projection.bank_flows import Move, Net, NettingPass
+from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import ControlEvent
 from tallystick.services.books.projection.pending import PendingRows
+from tallystick.services.books.projection.queues import QueueRows
 from tallystick.services.books.projection.writer_cache import WriterCache
 from tallystick.services.books.tables import CHUNK_ENTRIES
 
@@ -38,6 +40,8 @@ class RowBatch:
     """(account, asset, position, number) of each entry that completes a chunk."""
     pending: PendingRows = field(default_factory=PendingRows)
     controls: list[ControlEvent] = field(default_factory=list)
+    queues: QueueRows = field(default_factory=QueueRows)
+    calendars: list[CalendarChange] = field(default_factory=list)
     moves: list[Move | NettingPass] = field(default_factory=list)
     issued: Net = field(default_factory=dict)
     """The amounts issued to each bank's accounts, less those redeemed."""

@@ -1,0 +1,50 @@
+"""Follows the content and order of the banks' payment queues."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from sqlalchemy import Connection, Table, bindparam, delete, update
+
+from tallystick.network.wire.transactions import Instruction
+from tallystick.network.wire.transactions.queues import ManageQueue, QueueAction
+from tallystick.services.books.projection.bulk_insert import insert_rows
+
+
+@dataclass(slots=True)
+class QueueRows:
+    """The changes to the queues in one batch of blocks."""
+
+    added: list[tuple[Any, ...]] = field(default_factory=list)
+    moves: list[tuple[int, ManageQueue]] = field(default_factory=list)
+    """Each settled `ManageQueue` with its position, in ledger order."""
+    removed: list[bytes] = field(default_factory=list)
+    """The digests of the payments that left a queue."""
+
+    def add(
+        self, at: int, time_ms: int, digest: bytes, bank: int | None, payment: Instruction
+    ) -> None:
+        """Put a payment behind the others of its priority."""
+        (leg,) = payment.legs
+        order = leg.asset, bank, payment.priority, at
+        terms = leg.creditor, leg.amount_minor, payment.earliest_ms, payment.settle_by_ms
+        self.added.append((digest, *order, at, time_ms, payment.account, payment.id, *terms))
+
+
+def write_queues(connection: Connection, queued: Table, rows: QueueRows) -> None:
+    """Write one batch. A payment may be queued, be moved and leave in the same batch."""
+    insert_rows(connection, queued, rows.added)
+    _move(connection, queued, rows.moves)
+    if rows.removed:
+        statement = delete(queued).where(queued.c.digest == bindparam("its_digest"))
+        connection.execute(statement, [{"its_digest": each} for each in rows.removed])
+
+
+def _move(connection: Connection, queued: Table, moves: Sequence[tuple[int, ManageQueue]]) -> None:
+    for at, move in moves:
+        statement = update(queued).where(queued.c.digest == move.payment)
+        if move.action == QueueAction.SET_PRIORITY:
+            statement = statement.where(queued.c.priority != move.priority)
+            statement = statement.values(priority=move.priority)
+        turn = -at if move.action == QueueAction.MOVE_TO_FRONT else at
+        connection.execute(statement.values(turn=turn))
