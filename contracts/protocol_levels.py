@@ -177,7 +177,7 @@ _LEVEL_6: Final = replace(
     number=6,
     kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
     records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
-    golden="",
+    golden="b4d9fd05f6f535f5afb5ca76d6dcde24989c374377b8665e9d062ff72a12b153",
     queues=True,
 )
 

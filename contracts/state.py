@@ -24,7 +24,7 @@ from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.deadlines import id_reserved_ms, reserved_since_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
-from tallystick.contracts.queues.book import QueueBook
+from tallystick.contracts.queue_book import QueueBook
 from tallystick.network.proofs.hold_records import WaitingRecord
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash

@@ -25,6 +25,7 @@ from benches import (
     join,
     monitoring,
     payment_kinds,
+    queues,
     requests,
     screening,
     sdk,
@@ -57,6 +58,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "controls": (
         "what limit rows and open authorizations add to a payment's cost, compared in one process",
         controls.main,
+    ),
+    "queues": (
+        "what empty and full queues add to other payments' cost, compared in one process",
+        queues.main,
     ),
     "requests": (
         "time to pay a payment request, compared with a plain payment",

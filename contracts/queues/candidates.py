@@ -61,16 +61,17 @@ def share_out(
 
 
 def _part(queue: Sequence[QueueEntry], share: int, round_: int) -> tuple[Sequence[QueueEntry], int]:
-    """Return `share` payments: half from the front, and half from a window that moves each round.
+    """Return `share` payments: the front, and up to half from a window that moves each round.
 
-    There is no window if it could skip an urgent or high payment.
+    The window's width is a power of two, so that small changes of the share do not make it skip
+    payments. There is no window if it could skip an urgent or high payment.
     """
     if len(queue) <= share:
         return queue, 1
-    width = share // 2
+    width = (1 << share.bit_length()) // 4
     front = share - width
     if not width or queue[front].priority:
         return queue[:share], 2
     windows = -(-(len(queue) - front) // width)
-    start = front + round_ % windows * width
+    start = min(front + round_ % windows * width, len(queue) - width)
     return [*queue[:front], *queue[start : start + width]], windows

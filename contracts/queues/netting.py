@@ -219,9 +219,16 @@ class _LocalSearch:
         net, short = self.net, -self.net[name]
         options = []
         for drops, moves in enumerate((self._dropped[name], self._outgoing[name])):
+            later = -1 if drops else 1  # of equal payments, drop the latest and restore the first
             first = max(0, min(bisect_left(moves, (short,)) - width // 2, len(moves) - width))
             options += [
-                (_shortfall_change(short, net[other], amount, power), drops, place)
+                (
+                    _shortfall_change(short, net[other], amount, power),
+                    drops,
+                    amount,
+                    later * at,
+                    place,
+                )
                 for place, (amount, at, other) in enumerate(moves[first : first + width], first)
                 if drops or self._may_restore(at, other)
             ]
@@ -229,7 +236,7 @@ class _LocalSearch:
             self._blocked.add(name)
             payment = self._payments[at := self._ordered[name].pop()]
             return payment.amount_minor, at, payment.creditor
-        _, drops, place = min(options)
+        _, drops, _, _, place = min(options)
         sides = self._dropped, self._outgoing
         amount_minor, at, other = move = sides[drops][name].pop(place)
         insort(sides[not drops][other], (amount_minor, at, name))
@@ -258,7 +265,8 @@ class _Solver:
         """Set `best`, and return whether it is known to be the most valuable set."""
         count = len(self._among)
         self.steps_left -= _SETUP_STEPS * count
-        self._complete(*_keep_order(self._funds, self._payments, self._among))
+        in_order = _keep_order(self._funds, self._payments, self._among)
+        self._offer(in_order[0])
         if len(self.best) == count:
             return True
         by_size = sorted(self._among, key=lambda at: self._payments[at].amount_minor)[::-1]
@@ -273,6 +281,7 @@ class _Solver:
             self.steps_left -= setup + move_steps * (moves_max if moves is None else moves)
             if moves is not None:
                 self._complete(attempt.kept(), attempt.net)
+        self._complete(*in_order)
         if count > SEARCH_PAYMENTS_MAX:
             return False
         net = _positions(self._funds, self._payments, self._among)

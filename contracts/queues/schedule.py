@@ -35,9 +35,12 @@ IDLE_PAUSE_MS: Final = 1_000
 """The pause after a pass that settled nothing."""
 
 STEPS_PER_PAUSE_MS: Final = 100
-"""After any other pass, the pause is about ten times its duration. Otherwise a bank could force a
-full pass in every block by letting one cent settle.
+"""After any other pass, the pause is about ten times its duration, up to `IDLE_PAUSE_MS`.
+Otherwise a bank could force a full pass in every block by letting one cent settle.
 """
+
+REWRITE_STEPS: Final = 4
+"""What each payment in a queue that is written back adds to a pass's duration."""
 
 _RESTRICTING: Final = frozenset((Restrict, Seize))
 
@@ -140,11 +143,13 @@ def _run(
     woken = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
     stale = (woken | working.queues.changed.get(asset, set())).intersection(run.reading.banks)
     quiet_rounds = 0 if ended else record.quiet_rounds + run.reading.ends_round
+    rewritten = sum(row.payments for row in record.debtors if row.bank in stale)
+    pause_ms = (run.steps + REWRITE_STEPS * rewritten) // STEPS_PER_PAUSE_MS
     after = replace(
         _summarized(working, asset, record, stale),
         closed_ms=close_ms,
         is_due=is_closing or (not run.is_final and quiet_rounds < run.rounds),
-        not_before_ms=now_ms + (run.steps // STEPS_PER_PAUSE_MS if run.settled else IDLE_PAUSE_MS),
+        not_before_ms=now_ms + (min(pause_ms, IDLE_PAUSE_MS) if run.settled else IDLE_PAUSE_MS),
         next_bank=run.reading.next_bank,
         round=record.round + run.reading.ends_round,
         quiet_rounds=quiet_rounds,

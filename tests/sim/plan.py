@@ -135,6 +135,9 @@ SETTLING_FROM = 17_000_000
 4 and 5) in place of rule R28.
 """
 
+QUEUEING_FROM = 18_000_000
+"""The first seed, for both engines, with queues, netting and business days (protocol level 6)."""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.

@@ -40,6 +40,7 @@ from tests.sim.hostile import Hostile
 from tests.sim.nemesis import Nemesis
 from tests.sim.plan import (
     EPOCH_MS,
+    QUEUEING_FROM,
     RAISING_FROM,
     SCORING_FROM,
     SET_BACK,
@@ -49,6 +50,7 @@ from tests.sim.plan import (
     Plan,
     plan_of,
 )
+from tests.sim.queueing import Queueing
 from tests.sim.raising import Raising, RaisingInSteps
 from tests.sim.settling import Settling
 from tests.sim.tending import Tending
@@ -60,7 +62,7 @@ CALM_MS = 2_500
 
 OPEN = "admitted transactions are open"
 
-WORKLOADS = {SETTLING_FROM: Settling}
+WORKLOADS = {SETTLING_FROM: Settling, QUEUEING_FROM: Queueing}
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 
 RECEIPTS_SAMPLED = 6

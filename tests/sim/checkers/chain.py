@@ -53,7 +53,9 @@ class Model:
     places: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """Maps each digest consumed by its owner to its (height, index)."""
     waiting: dict[bytes, Payment | Instruction] = field(default_factory=dict)
-    """Pending payments, whose funds are reserved, by digest."""
+    """Pending payments, by digest."""
+    queued: set[bytes] = field(default_factory=set)
+    """The digests of the pending payments that are queued, and so have reserved nothing."""
     pending_ids: dict[bytes, int] = field(default_factory=dict)
     """Maps account ‖ id of each instruction that was pending to the last time it is in use."""
     ended: dict[bytes, tuple[int, int]] = field(default_factory=dict)
@@ -91,8 +93,11 @@ class Model:
             self.waiting[outcome.digest] = transaction
             if isinstance(transaction, Instruction):
                 self.pending_ids[key] = TIME_MS_MAX
-            for each in movements_of(transaction):
-                self._add(each.debtor, each.asset, -each.amount_minor)
+            if outcome.status == Status.QUEUED:
+                self.queued.add(outcome.digest)
+            else:
+                for each in movements_of(transaction):
+                    self._add(each.debtor, each.asset, -each.amount_minor)
 
     def end(self, outcome: Outcome, time_ms: int) -> Payment | Instruction:
         """Apply the final outcome of a pending payment: pay or return its reserved funds."""
@@ -106,8 +111,12 @@ class Model:
         else:
             hold(self.places[outcome.digest][0] < outcome.height, "I8", f"it ended in its own block, at {place}")  # fmt: skip
             late = payment.valid_until_ms < time_ms
-        hold(late == (outcome.cause == Cause.LAPSED), "I8", f"it ended too late or too soon, at {place}")  # fmt: skip
+        closed = outcome.cause == Cause.DAY_CLOSED
+        hold(closed or late == (outcome.cause == Cause.LAPSED), "I8", f"it ended too late or too soon, at {place}")  # fmt: skip
         self.ended[outcome.digest] = place
+        if outcome.digest in self.queued and isinstance(payment, Instruction):
+            self._leave_queue(payment, outcome, time_ms)
+            return payment
         for each in movements_of(payment):
             paid_minor = each.amount_minor if outcome.status == Status.SETTLED else 0
             if isinstance(outcome, Outcome2) and outcome.cause == Cause.POSTED:
@@ -116,6 +125,15 @@ class Model:
             self._add(each.creditor, each.asset, paid_minor)
             self._add(each.debtor, each.asset, each.amount_minor - paid_minor)
         return payment
+
+    def _leave_queue(self, payment: Instruction, outcome: Outcome, time_ms: int) -> None:
+        """Move a netted payment's funds. Balances are checked after the whole pass."""
+        self.queued.remove(outcome.digest)
+        if outcome.status == Status.SETTLED:
+            hold(payment.earliest_ms <= time_ms, "I8", "a payment settled before its earliest time")
+            for debtor, creditor, code, amount in movements_of(payment):
+                for name, change in ((debtor, -amount), (creditor, amount)):
+                    self.balances[name, code] = self.balances.get((name, code), 0) + change
 
     def began_at(self, height: int, index: int) -> int | None:
         """Return the height that ordered the held payment which ended at this position, or None if
@@ -305,8 +323,9 @@ class Chain:
         held: dict[str, int] = {}
         for (_, code), amount in self.model.balances.items():
             held[code] = held.get(code, 0) + amount
-        for payment in self.model.waiting.values():
-            for each in movements_of(payment):
+        hold(min(self.model.balances.values(), default=0) >= 0, "I7", "netting overdrew an account")
+        for digest, payment in self.model.waiting.items():
+            for each in () if digest in self.model.queued else movements_of(payment):
                 held[each.asset] = held.get(each.asset, 0) + each.amount_minor
         issued = {code: amount for code, amount in self.model.issued.items() if amount}
         hold(

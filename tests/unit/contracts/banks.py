@@ -54,6 +54,12 @@ def business_day(number: int) -> BusinessDay:
     return BusinessDay(date, *(midnight_ms + hour * HOUR_MS for hour in (7, 16, 17, 18)))
 
 
+class _Ledger(Ledger):
+    def until(self) -> int:
+        """Return a late deadline, so that a test can jump to another time of day."""
+        return self.time_ms + 3 * DAY_MS
+
+
 class Banks:
     """Banks are numbered from 0, and bank n signs with the key named `bank n`."""
 
@@ -73,7 +79,7 @@ class Banks:
                 for tier in (2, 3)
             ),
         )
-        self.ledger = Ledger(genesis)
+        self.ledger = _Ledger(genesis)
         self.ledger.raise_to(level)
         self.central = self.ledger.root(CENTRAL_BANK)
         self.roots = [

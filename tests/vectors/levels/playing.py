@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tests.deciding import money_of
-from tests.vectors.levels import controls, instructions
+from tests.vectors.levels import controls, instructions, queues
 from tests.vectors.levels.play import (
     ALDER,
     BIRCH,
@@ -359,6 +359,7 @@ PLAYS = {
     3: _LEVEL_3,
     4: (*_LEVEL_3, *controls.SCENES),
     5: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, instructions.queue_options),
+    6: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, *queues.SCENES),
 }
 """Maps each protocol level to the scenarios in its golden history."""
 

@@ -138,7 +138,17 @@ def test_level_5_keeps_its_costs_and_field_limits() -> None:
     assert_largest(resolution, "action", 5, 6)
 
 
-@pytest.mark.parametrize(("level", "numbers"), [(4, range(201, 220)), (5, range(220, 240))])
+def test_level_6_keeps_its_costs_and_limits() -> None:
+    reordering, calendar, extension = (last_of_each_kind(6)[kind] for kind in (21, 22, 23))
+    assert [work_of(each) for each in (reordering, calendar, extension)] == [46, 48, 46]
+    assert (bounds.QUEUE_PAYMENTS_MAX, bounds.CLOSE_OFFSET_DAYS_MAX) == (1_000, 7)
+    assert_largest(reordering, "action", 3, 4)
+    assert_largest(calendar, "days", calendar.days * 128, calendar.days * 129)
+
+
+@pytest.mark.parametrize(
+    ("level", "numbers"), [(4, range(201, 220)), (5, range(220, 240)), (6, range(240, 260))]
+)
 def test_the_history_shows_every_reason_that_its_level_adds(level: int, numbers: range) -> None:
     history = history_of(level)
     ledger, shown = Replay(GENESIS.decode(bytes.fromhex(history.genesis)), level), set()

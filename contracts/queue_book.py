@@ -1,12 +1,13 @@
 """One block's view of the queues and calendars.
 
-A queue is decoded at most once per block and written once, by `schedule`. Every operation on
-one payment takes constant time after that.
+A queue is decoded at most once per block and written once, by `queues.schedule`. After that, an
+operation on one payment takes constant time.
 """
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from itertools import chain
 from typing import Final
 
 from tallystick.network.proofs.business_calendar import (
@@ -35,15 +36,21 @@ class BankQueue:
     def __init__(self, entries: Sequence[QueueEntry], time_ms: int) -> None:
         self._time_ms = time_ms
         self._lanes: list[OrderedDict[bytes, QueueEntry]] = [OrderedDict() for _ in Priority]
-        self._payments: Counter[bytes] = Counter()
-        self._due: Counter[tuple[bytes, int]] = Counter()
+        self._payments: Counter[bytes] = Counter([entry.debtor for entry in entries])
+        self._due: Counter[tuple[bytes, int]] = Counter(
+            [
+                (each.debtor, each.priority)
+                for each in entries
+                if each.priority and self._is_due(each)
+            ]
+        )
         """The number of urgent and of high payments that can settle now, by debtor."""
         for entry in entries:
-            self.add(entry)
+            self._lanes[entry.priority][entry.debtor + entry.id] = entry
 
     def entries(self) -> tuple[QueueEntry, ...]:
         """Return the payments, front first."""
-        return tuple([entry for each in _FRONT_FIRST for entry in self._lanes[each].values()])
+        return tuple(chain.from_iterable(self._lanes[each].values() for each in _FRONT_FIRST))
 
     def has_room(self, debtor: bytes) -> bool:
         """Return whether the account can queue one more payment."""
@@ -82,8 +89,11 @@ class BankQueue:
 
     def _count(self, entry: QueueEntry, change: int) -> None:
         self._payments[entry.debtor] += change
-        if entry.priority and entry.from_ms <= self._time_ms <= entry.settle_by_ms:
+        if entry.priority and self._is_due(entry):
             self._due[entry.debtor, entry.priority] += change
+
+    def _is_due(self, entry: QueueEntry) -> bool:
+        return entry.from_ms <= self._time_ms <= entry.settle_by_ms
 
 
 class QueueBook:

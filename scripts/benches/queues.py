@@ -1,0 +1,138 @@
+"""Measure what empty and full queues add to a validator's cost per plain payment.
+
+Each case is a real ledger on an encrypted store, as in `benches.controls`, and all cases get the
+same blocks in turn. In the cases with full queues, every bank also receives a cent in every block.
+Passes run in some blocks only, so the ratios compare total CPU time and not medians.
+"""
+
+import argparse
+import gc
+import statistics
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from benches.controlled_ledger import HOUR_MS, NETWORK, BenchLedger, body_of, transfers
+from benches.payment_kinds import PAYMENTS, InMemoryState
+from tallystick.contracts import Account, BlockResult
+from tallystick.network.proofs.receipts import OUTCOME, Status
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import present
+from tallystick.network.wire.transactions import Instruction, Leg, Transfer
+from tallystick.network.wire.transactions.codec import body_ids
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.node.core.mempool.admission import BodyChecker
+from vectors.examples import CREATED_MS
+
+WARM_UP_ROUNDS: Final = 3
+ACCOUNTS: Final = 200
+FIRST_BANK: Final = 100
+BASELINE: Final = "level 5"
+
+CASES: Final[dict[str, tuple[int, Callable[[Random], int] | None]]] = {
+    BASELINE: (5, None),
+    "level 5 again": (5, None),
+    "level 6, empty queues": (6, None),
+    "full queues, no funds": (6, lambda draw: draw.randint(1_000, 9_000)),
+    "full queues, a cent settles": (6, lambda _: 1),
+}
+"""Each case's protocol level, and how it draws the amount of a queued payment."""
+
+
+def add_banks(bench: BenchLedger, count: int) -> list[bytes]:
+    """Add the root accounts of banks without funds, and return their ids."""
+    model = present(bench.ledger.account(bench.names[0]), "the benchmark has no accounts")
+    roots: dict[bytes, Account] = {
+        NETWORK.account(bank): replace(model, participant=bank, serial=0, balances=())
+        for bank in range(FIRST_BANK, FIRST_BANK + count)
+    }
+    bench.ledger.state.begin(BlockResult(roots, {}, [], [], {}, [], {}))
+    bench.store.write([bench.ledger.rows.drain()])
+    return list(roots)
+
+
+def fill(bench: BenchLedger, roots: list[bytes], amount: Callable[[Random], int]) -> None:
+    """Fill every bank's queue. Each bank pays only later ones, so nothing offsets."""
+    draw, now_ms, half = Random(2), CREATED_MS + 500, bounds.QUEUE_PAYMENTS_MAX // 2
+    terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
+    for at, root in [*enumerate(roots)] * 2:
+        payees = [*roots[at + 1 :], bench.names[0]]
+        legs = [Leg(root, draw.choice(payees), "USD", amount(draw)) for _ in range(half)]  # type: ignore[arg-type]  # ids
+        bodies = [body_of(Instruction, root, draw.randbytes(32), now_ms, legs=(leg,), **terms) for leg in legs]  # fmt: skip
+        outcomes = bench.append(bodies, now_ms)[1].outcomes
+        if any(OUTCOME.decode_own(each).status != Status.QUEUED for each in outcomes):
+            raise SystemExit("a payment was not queued")
+
+
+def measure(
+    benches: dict[str, BenchLedger], roots: list[bytes], rounds: int, block_ms: int
+) -> tuple[dict[str, list[float]], float]:
+    """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
+    draw, checker, names = Random(1), BodyChecker(NETWORK.genesis), benches[BASELINE].names
+    signed = InMemoryState(3).payments(Transfer)[:250]
+    costs: dict[str, list[float]] = {name: [] for name in benches}
+    admitted = []
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    for at in range(WARM_UP_ROUNDS + rounds):
+        now_ms, cent = CREATED_MS + 2_000 + block_ms * at, {"asset": "USD", "amount_minor": 1}
+        bodies = transfers(draw, names, PAYMENTS - len(roots), now_ms) + [
+            body_of(Transfer, names[0], draw.randbytes(32), now_ms, creditor=root, **cent)
+            for root in roots
+        ]
+        for name in draw.sample(list(benches), len(benches)):
+            took_s, result = benches[name].append(bodies, now_ms)
+            if any(result.reasons):
+                raise SystemExit(f"{name}: some payments did not settle")
+            costs[name].append(took_s * 1e6 / PAYMENTS)
+        began_s = time.thread_time()
+        checker.check_all(signed, body_ids(signed))
+        admitted.append((time.thread_time() - began_s) * 1e6 / len(signed))
+        gc.collect()
+    gc.enable()
+    measured = {name: each[WARM_UP_ROUNDS:] for name, each in costs.items()}
+    return measured, statistics.median(admitted)
+
+
+def report(
+    benches: dict[str, BenchLedger], costs: dict[str, list[float]], admission_us: float
+) -> None:
+    print(f"CPU time per Transfer in µs. Admission costs {admission_us:.1f} in every case.")
+    print(f"{'case':30}{'ledger':>8}{'rate':>8}{'with admission':>16}{'passes':>8}{'slowest block':>15}")  # fmt: skip
+    base_us = statistics.fmean(costs[BASELINE])
+    for name, each in costs.items():
+        own_us, passes = statistics.fmean(each), benches[name].ledger.state.netting_totals
+        alone, whole = ((base_us + fixed) / (own_us + fixed) for fixed in (0.0, admission_us))
+        print(
+            f"{name:30}{own_us:8.1f}{alone:8.3f}{whole:16.3f}{passes['USD', 'passes']:8}"
+            f"{max(each) * PAYMENTS / 1_000:12.0f} ms"
+        )
+
+
+def main(words: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="bench queues", description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=60, help="number of blocks per case")
+    parser.add_argument("--banks", type=int, default=20, help="number of banks with a full queue")
+    parser.add_argument(
+        "--block-ms", type=int, default=200, help="block time between two blocks of 2,000 payments"
+    )
+    options = parser.parse_args(words)
+    if min(options.rounds, options.banks, options.block_ms) < 1 or options.banks > PAYMENTS // 2:
+        parser.error("every option must be at least 1, and --banks at most 1,000")
+    with tempfile.TemporaryDirectory(prefix="tallystick-queues-") as folder, ExitStack() as stack:
+        benches, roots = {}, []
+        for name, (level, amount) in CASES.items():
+            benches[name] = bench = BenchLedger(Path(folder, name), level, ACCOUNTS)
+            stack.enter_context(closing(bench.store))
+            roots = add_banks(bench, options.banks)
+            if amount is not None:
+                fill(bench, roots, amount)
+        report(benches, *measure(benches, roots, options.rounds, options.block_ms))
+    return 0

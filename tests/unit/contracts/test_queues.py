@@ -1,0 +1,131 @@
+"""Tests the limits of queues, the invariants around a pass, and the way out of a faulty one.
+
+The scenes in `tests/vectors/levels/queues.py` cover each outcome.
+"""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from tallystick.contracts import state_machine
+from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.queue_book import BankQueue
+from tallystick.contracts.queues import netting
+from tallystick.contracts.queues.netting import Choice
+from tallystick.network.proofs.queue_records import QUEUE_RECORD, QueueRecord
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import InvariantError
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import ReplaceKeys
+from tallystick.network.wire.transactions.controls import Period
+from tests.ledger_actions import row
+from tests.unit.contracts.banks import Banks
+from tests.unit.contracts.ledger import key_of, reason_of
+from tests.vectors.levels.queues import LARGE, UNFUNDED, Queueing
+
+
+def test_a_queue_takes_1000_payments_per_asset_and_a_funded_payment_still_settles() -> None:
+    banks = Banks([1, 0])
+    payments = [banks.pays(0, 1, 2) for _ in range(1_001)]
+    more = banks.pays(0, 1, 2, "EUR"), banks.pays(0, 1, 1), banks.cancels(payments[0])
+    found = [reason_of(each) for each in banks.play(*payments, *more, banks.pays(0, 1, 2))]
+    unfunded = RejectReason.INSUFFICIENT_FUNDS
+    assert found[999:1_005] == [unfunded, RejectReason.QUEUE_FULL, unfunded, None, None, unfunded]
+    largest = dict.fromkeys(("from_ms", "settle_by_ms"), bounds.TIME_MS_MAX)
+    entry = replace(banks.queue(0)[0], amount_minor=bounds.AMOUNT_MINOR_MAX, **largest)
+    assert QUEUE_RECORD.decode(QUEUE_RECORD.encode(QueueRecord(1, (entry,) * 1_000)))
+
+
+def test_adding_a_key_keeps_the_payments_that_the_remaining_key_signed() -> None:
+    banks = Banks([0, 0])
+    banks.play(payment := banks.pays(0, 1, 5))
+    keys = tuple(sorted((key_of("bank 0"), key_of("new"))))
+    banks.play(banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=keys, threshold=1))
+    assert banks.settled_by(banks.funds(0, 5)) == [payment.id]
+
+
+def test_new_keys_stop_a_payment_that_the_same_block_funds() -> None:
+    banks = Banks([0, 0])
+    banks.play(banks.pays(0, 1, 5))
+    rekey = banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=(key_of("new"),), threshold=1)
+    assert reason_of(banks.play(rekey, banks.funds(0, 5))[-1]) is RejectReason.REVOKED
+    assert banks.balances() == [5, 0]
+
+
+def test_a_payee_counts_only_the_queued_payments_that_settle() -> None:
+    """The payment to carol is accepted, and then dropped because its cover is refused."""
+    s = Queueing(6)
+    once = row("received_count", 1, Period.DAY)
+    s.expect(
+        s.limits(s.birch, once, holder=s.carol),
+        s.limits(s.alder, row("received_amount", 1), holder=s.alice),
+        s.issue(s.bob, LARGE),
+        (dropped := s.queue(s.alice, s.carol, LARGE), UNFUNDED),
+        (refused := s.queue(s.bob, s.alice, LARGE, earliest_ms=s.now_ms + 1), "AWAITING_EARLIEST_TIME"),
+    )  # fmt: skip
+    s.run()
+    assert s.ends(refused, dropped) == ["DECLINED", None]
+    s.expect(s.transfer(s.bob, s.carol, 1), (s.transfer(s.bob, s.carol, 1), "DECLINED"))
+
+
+def test_a_queued_payment_counts_towards_its_payers_limits() -> None:
+    s = Queueing(6)
+    s.expect(
+        s.limits(s.alder, row("sent_amount", LARGE, Period.DAY, visible=True), holder=s.alice),
+        (s.queue(s.alice, s.bob, LARGE), UNFUNDED),
+        (s.queue(s.alice, s.bob, LARGE), "LIMIT_EXCEEDED"),
+    )
+
+
+def everything(_: object, payments: list[object], __: object) -> Choice:
+    return Choice(list(range(len(payments))), 0, True)
+
+
+def test_a_queue_that_disagrees_with_its_pending_records_halts_the_node(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    banks = Banks([0, 0])
+    banks.play(payment := banks.pays(0, 1, 5))
+    monkeypatch.setattr(BankQueue, "remove", lambda *_: None)
+    with pytest.raises(InvariantError, match="a queue does not match"):
+        banks.play(banks.cancels(payment))
+
+
+def test_an_upgrade_leads_out_of_a_faulty_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Level 6 is given a pass that overdraws, and level 7 has the correct one."""
+    s, correct = Queueing(6), netting.choose
+    at_ms = s.now_ms + 2_000
+    pair = [s.queue(a, b, LARGE, earliest_ms=at_ms) for a, b in ((s.alice, s.bob), (s.bob, s.alice))]  # fmt: skip
+    s.run(*pair, unfunded := s.queue(s.alice, s.carol, LARGE, earliest_ms=at_ms))
+    run_passes = state_machine.run_passes  # type: ignore[attr-defined]  # replaced below
+
+    def by_level(working: Any, block: Any) -> Any:
+        monkeypatch.setattr(netting, "choose", everything if working.level.number == 6 else correct)
+        return run_passes(working, block)
+
+    monkeypatch.setattr(state_machine, "run_passes", by_level)
+    monkeypatch.setitem(LEVELS, 7, replace(LEVELS[6], number=7))
+    monkeypatch.setitem(state_machine._EXECUTED_BY, 7, state_machine._EXECUTED_BY[6])
+    s.skip_to(at_ms)
+    for _ in range(2):
+        with pytest.raises(InvariantError, match="negative"):
+            s.run()
+    s.upgrade()
+    assert not s.play.result.passes
+    s.run()
+    assert s.ends(*pair, unfunded) == ["SETTLED", "SETTLED", None]
+
+
+def test_empty_queues_cost_one_record_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    reads: dict[int, list[bytes]] = {5: [], 6: []}
+    for level, keys in reads.items():
+        banks = Banks([5, 0], level)
+
+        def record(key: bytes, keys: list[bytes] = keys, banks: Banks = banks) -> bytes | None:
+            keys.append(key)
+            return banks.ledger.records.get(key)
+
+        monkeypatch.setattr(banks.ledger, "record", record)
+        banks.play(banks.ledger.pays(banks.roots[0], banks.roots[1], 1, "bank 0"))
+    assert sorted(reads[6]) == sorted([*reads[5], b"queues"])
