@@ -24,6 +24,7 @@ COMMANDS = {
     ONE: ("audit", "replay", "--workers", "1"),
     TWO: ("audit", "replay", "--workers", "2"),
 }
+ONE_BLOCK = (*COMMANDS[ONE], "--to", "1")
 
 
 def _children_cpu_s() -> float:
@@ -31,25 +32,35 @@ def _children_cpu_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
+def _timed(words: tuple[str, ...], config: Path) -> dict[str, float]:
+    command = tallystick(*words, "--config", str(config), "--json")
+    began_s, began_cpu_s = time.monotonic(), _children_cpu_s()
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    seconds, cpu_s = time.monotonic() - began_s, _children_cpu_s() - began_cpu_s
+    if done.returncode:
+        raise ScriptError(f"{' '.join(words)} failed:\n{done.stdout}{done.stderr}")
+    count = json.loads(done.stdout)["transactions"]
+    return {"transactions": count, "seconds": seconds, "cpu_seconds": cpu_s}
+
+
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    """Generate a month, and time each command on it."""
+    """Generate a month, and time each command on it. Startup is the time to replay one block."""
     month = generate_month(folder / "network", options.people)
-    runs: dict[str, dict[str, float]] = {}
-    for name, words in COMMANDS.items():
-        command = tallystick(*words, "--config", str(month.config), "--json")
-        began_s, began_cpu_s = time.monotonic(), _children_cpu_s()
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        seconds, cpu_s = time.monotonic() - began_s, _children_cpu_s() - began_cpu_s
-        if done.returncode:
-            raise ScriptError(f"{name} failed:\n{done.stdout}{done.stderr}")
-        count = json.loads(done.stdout)["transactions"]
-        runs[name] = {"transactions": count, "seconds": seconds, "cpu_seconds": cpu_s}
+    _timed(ONE_BLOCK, month.config)  # the first open also recovers the database's log
+    startup_s = _timed(ONE_BLOCK, month.config)["seconds"]
+    runs = {name: _timed(words, month.config) for name, words in COMMANDS.items()}
     if len({run["transactions"] for run in runs.values()}) != 1:
         raise ScriptError(f"the commands executed different numbers of transactions: {runs}")
     for run in runs.values():
         run["ratio"] = runs[VERIFY]["seconds"] / run["seconds"]
         run["cpu_ratio"] = runs[VERIFY]["cpu_seconds"] / run["cpu_seconds"]
-    return {"runs": runs, "speed_up": runs[ONE]["seconds"] / runs[TWO]["seconds"]}
+    one_s, two_s = runs[ONE]["seconds"], runs[TWO]["seconds"]
+    return {
+        "runs": runs,
+        "startup_seconds": startup_s,
+        "speed_up": one_s / two_s,
+        "speed_up_after_startup": (one_s - startup_s) / (two_s - startup_s),
+    }
 
 
 def table(result: dict[str, Any]) -> Table:
@@ -57,7 +68,8 @@ def table(result: dict[str, Any]) -> Table:
     shown = Table(
         "command", "per second", "ratio", "per CPU second", "CPU ratio", "cores used",
         title=f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions",
-        caption=f"Two workers are {result['speed_up']:.2f} times as fast as one.",
+        caption=f"Two workers are {result['speed_up']:.2f} times as fast as one, and "
+        f"{result['speed_up_after_startup']:.2f} times after {result['startup_seconds']:.1f} s of startup.",
     )  # fmt: skip
     for name, run in result["runs"].items():
         shown.add_row(
