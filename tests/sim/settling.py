@@ -99,7 +99,8 @@ class Settling(Actions):
 
     def sign(self, kind: type[T], account: bytes, /, **fields: Any) -> T:
         payer = self.clients.account_of(account)
-        draft = kind(**(self.clients.fields(payer) | fields))
+        values: dict[str, Any] = self.clients.fields(payer) | fields
+        draft = kind(**values)
         return cast("T", decode(self.clients.purse.sign(draft, payer.key)))
 
     def digest(self, transaction: Transaction) -> bytes:
