@@ -26,6 +26,7 @@ from benches import (
     monitoring,
     payment_kinds,
     queues,
+    replay,
     requests,
     screening,
     sdk,
@@ -103,6 +104,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         "disk and memory use of pruning validators under sustained full load",
         endurance.main,
     ),
+    "replay": ("parallel re-execution, compared with ledger verify", replay.main),
 }
 DEFAULT_BENCH = "settling"
 
