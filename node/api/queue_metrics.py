@@ -3,6 +3,7 @@
 They are totals per asset, because one bank's queue is confidential.
 """
 
+import math
 from collections.abc import Callable, Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -53,7 +54,7 @@ def _gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
     )
     remaining = GaugeMetricFamily(
         "tallystick_calendar_remaining_seconds",
-        "Block time until the asset's calendar runs out. Absent if it has none or it has run out.",
+        "Block time until the asset's calendar runs out. +Inf if it has no further business day.",
         labels=["asset"],
     )
     for asset in assets:
@@ -63,6 +64,6 @@ def _gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
         oldest_ms = min([reader.time_ms, *(row.oldest_ms for row in debtors)])
         oldest.add_metric([asset], (reader.time_ms - oldest_ms) / 1_000)
         until_ms = CALENDAR_RECORD.decode_own(calendar).until_ms if calendar else 0
-        if until_ms > reader.time_ms:
-            remaining.add_metric([asset], (until_ms - reader.time_ms) / 1_000)
+        left_ms = until_ms - reader.time_ms
+        remaining.add_metric([asset], left_ms / 1_000 if left_ms > 0 else math.inf)
     yield from (queued, oldest, remaining)

@@ -77,7 +77,7 @@ async def test_a_queue_is_confidential_and_a_netted_payment_has_its_own_receipt(
 
 async def test_every_bank_can_read_the_calendar_and_its_end_is_a_metric(api: Api) -> None:
     lab, now_ms = api.lab, api.lab.now_ms
-    assert metric(api, "calendar_remaining_seconds") is None
+    assert metric(api, "calendar_remaining_seconds") == float("inf")
     today = date_number(datetime.fromtimestamp(now_ms // 1_000, UTC).date())
     day = BusinessDay(today, now_ms, *[now_ms + 100_000] * 3)
     assert lab.ordered(0, SetCalendar, 0, asset="USD", days=(day,), replaces=ZERO).reason == 0
