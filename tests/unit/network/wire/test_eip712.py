@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.network.wire.eip712 import TYPES, Digester, Domain, encode_type, keccak, typed_data
+from tallystick.network.wire.eip712 import Digester, Domain, encode_type, keccak, typed_data
+from tallystick.network.wire.eip712_types import TYPES
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.transactions import KINDS, Transaction
 from tests.unit.network.wire.examples import CHAIN, EVERY_KIND, transfer
