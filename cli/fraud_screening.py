@@ -14,6 +14,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
+    from tallystick.services.books.queries.blocked_amounts import BlockedAmount
     from tallystick.services.books.read_snapshot import Books
     from tallystick.services.books.store.screening_lists import ListVersion
     from tallystick.services.fraud.config import FraudConfig
@@ -185,29 +186,39 @@ def check(
 
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
-    """List the payments that had a hit, and whether to review, release or seize each amount."""
-    from tallystick.network.wire.money import decimals_of, format_amount
-    from tallystick.services.books.store.screening_hits import stopped_payments
+    """List the amounts that hits have blocked, with the command that releases or seizes each."""
+    from tallystick.services.books.queries.blocked_amounts import blocked_amounts
+    from tallystick.services.books.visibility import Viewer
 
-    async def read(books: "Books", number: int, _: "FraudConfig") -> list[dict[str, str]]:
-        exponents = {each.code: each.exponent for each in books.genesis.assets}
-        return [
-            {
-                "step": step,
-                "amount": format_amount(
-                    it.amount_minor, exponents.get(it.asset, decimals_of(it.asset))
-                ),
-                "asset": it.asset,
-                "account": it.payer.hex(),
-                "reference": it.digest.hex(),
-            }
-            for it, step in await books.database.read(stopped_payments, number)
-        ]
+    async def read(books: "Books", number: int, _: "FraudConfig") -> "list[BlockedAmount]":
+        return await books.ask(blocked_amounts, Viewer("screening", participant=number))
 
-    found = _run(config, bank, as_json, read)
-    line = "{step:8}{amount} {asset} on account {account}, reference {reference}"
-    lines = [line.format_map(each) for each in found] or ["No payment has had a hit."]
-    print_result(as_json, {"payments": found}, *lines)
+    found, lines = list(map(_blocked_document, _run(config, bank, as_json, read))), []
+    for each in found:
+        lines.append("{step:8}{amount} {asset} on account {account}".format_map(each))
+        lines.append(f"        {each['command'] or 'Clear or confirm the hit in its case.'}")
+    print_result(as_json, {"payments": found}, *(lines or ["No amount is blocked by a hit."]))
+
+
+def _blocked_document(blocked: "BlockedAmount") -> dict[str, str]:
+    from tallystick.network.wire.money import format_amount
+
+    restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
+    amount = format_amount(restriction.amount_minor, asset.exponent)
+    grounds = f"--reference {restriction.reference.hex()}"
+    commands = {
+        "release": f"tallystick controls lift {account} --only block {grounds}",
+        "seize": f"tallystick controls seize {account} {amount} {asset.code} {grounds} "
+        "--to BLOCKED_ACCOUNT --cosigner REVIEWER --approvals seizure.json",
+    }
+    return {
+        "step": blocked.step,
+        "amount": amount,
+        "asset": asset.code,
+        "account": account,
+        "reference": restriction.reference.hex(),
+        "command": commands.get(blocked.step, ""),
+    }
 
 
 @screening_app.command("evaluate")

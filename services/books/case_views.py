@@ -41,6 +41,7 @@ EVENT_NAMES: Final[Mapping[str, str]] = {
     EventKind.REOPENED: "Case reopened",
     EventKind.HIT_CLEARED: "Sanctions hit cleared",
     EventKind.HIT_CONFIRMED: "Sanctions hit confirmed",
+    EventKind.SEIZURE: "Seizure prepared",
 }
 
 

@@ -42,10 +42,12 @@ from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database, write_when_reachable
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
 from tallystick.services.books.key_reconciliation import check_at_startup, prepare
+from tallystick.services.books.node_limits import UsageReader
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
+from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
@@ -142,6 +144,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
         issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, unix_ms)
     pays = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
+    app[USAGE] = UsageReader(network, config.token)
     server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
 

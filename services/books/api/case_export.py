@@ -13,8 +13,12 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
 
+from sqlalchemy import select
+
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.transactions import Seize
+from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.api.case_documents import case_file_document
 from tallystick.services.books.api.serializers import payment_document
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
@@ -71,6 +75,7 @@ def export_case(look: ReadSnapshot, officer: Officer, number: int, now_ms: int) 
     payments = dict(payments_at(look, officer.viewer, set(case.flow.positions[:FLOW_RECEIPTS_MAX])))
     for alert in case.alerts:
         payments |= {of.place.position: of for of in (alert.payment, alert.ended) if of}
+    payments |= payments_at(look, officer.viewer, _seizures(look, case))
     files, listed, builder = {}, [], ReceiptBuilder(look.connection)
     for _, payment in sorted(payments.items()):
         if (receipt := redacted(look, officer.viewer, builder.at(payment.place))) is not None:
@@ -93,6 +98,17 @@ def export_case(look: ReadSnapshot, officer: Officer, number: int, now_ms: int) 
         }
     )
     return CaseExport(f"case-{number}", files)
+
+
+def _seizures(look: ReadSnapshot, case: CaseFile) -> set[int]:
+    """Return the positions of the seizures from the customer's accounts, even after closing."""
+    changes, accounts = (
+        look.tables.controls.restrictions.c,
+        [it.party.account for it in case.accounts],
+    )
+    seized = changes.subject.in_(accounts), changes.kind == NUMBER_OF[Seize]
+    newest = select(changes.position).where(*seized).order_by(changes.position.desc())
+    return set(look.connection.scalars(newest.limit(FLOW_RECEIPTS_MAX)))
 
 
 def _summary(case: CaseFile, bank: str, receipts: int, omitted: int) -> Iterator[str]:

@@ -58,6 +58,27 @@ class LimitSets(Model):
     as_of: AsOf
 
 
+class BankRoleChange(Model):
+    """An assignment of a bank's role. A holder is null while the role is vacant."""
+
+    place: PlaceText
+    time_ms: int
+    participant: int
+    role: str
+    holder: Hex | None
+    holder_before: Hex | None
+    is_current: bool
+
+
+class BankRoleChanges(Model):
+    """One page of changes to bank roles, newest first."""
+
+    changes: list[BankRoleChange]
+    next: PlaceText | None
+    """Pass this as `before` to get the next page; null on the last page."""
+    as_of: AsOf
+
+
 class Restriction(Model):
     """A restriction after one change. It has no flags if that change lifted it."""
 

@@ -81,6 +81,16 @@ CONTROL_ROUTES: Final = (
         refusals=_REFUSALS,
     ),
     Route(
+        "bank_role_changes",
+        "GET",
+        "/v1/bank-roles/changes",
+        _BANKS,
+        "List the changes to bank roles.",
+        schemas.BankRoleChanges,
+        query=_PAGE[1:],
+        refusals=_REFUSALS[:3],
+    ),
+    Route(
         "limit_replay",
         "POST",
         "/v1/limits/replay",
@@ -257,6 +267,18 @@ def _limit_set(known: limit_rows.KnownLimitSet) -> dict[str, Any]:
     }
 
 
+def _role_change(change: limit_rows.BankRoleChange) -> dict[str, Any]:
+    return {
+        "place": str(change.place),
+        "time_ms": change.time_ms,
+        "participant": change.participant,
+        "role": change.role,
+        "holder": change.holder and change.holder.hex(),
+        "holder_before": change.holder_before and change.holder_before.hex(),
+        "is_current": change.is_current,
+    }
+
+
 def _restriction(known: restrictions.KnownRestriction) -> dict[str, Any]:
     return {
         "place": str(known.place),
@@ -280,6 +302,7 @@ def _restriction(known: restrictions.KnownRestriction) -> dict[str, Any]:
 CONTROL_HANDLERS: Final[Mapping[str, Handler]] = {
     "limits": _listing(limit_rows.limit_sets_in_force, _SETS, "sets", _limit_set),
     "limit_changes": _listing(limit_rows.limit_set_history, _SETS, "sets", _limit_set),
+    "bank_role_changes": _listing(limit_rows.bank_role_history, _PAGE[1:], "changes", _role_change),
     "limit_replay": _replay,
     "restrictions": _listing(
         restrictions.restrictions_in_force, _PAGE, "restrictions", _restriction

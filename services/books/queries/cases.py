@@ -90,7 +90,13 @@ class CaseQuery:
 
 def customer_accounts(look: ReadSnapshot, account: bytes) -> tuple[bytes, ...]:
     """Return the given account and its customer's other accounts at the same bank."""
-    return (account,)
+    links = look.tables.controls.customers.c
+    own = look.connection.execute(select(links.bank, links.customer).filter_by(account=account))
+    if (link := own.first()) is None:
+        return (account,)
+    linked = select(links.account).filter_by(bank=link.bank, customer=link.customer)
+    others = linked.where(links.account != account).order_by(links.position, links.account)
+    return account, *look.connection.scalars(others)
 
 
 def list_cases(look: ReadSnapshot, officer: Officer, wanted: CaseQuery, now_ms: int) -> CaseList:

@@ -5,13 +5,18 @@ Callers remove the findings that the viewer may not see before they use this mod
 
 from typing import Any
 
-from tallystick.contracts.aml.measures import row_rule
-from tallystick.contracts.aml.profile import MISSING
+from tallystick.contracts.aml.explanations import (
+    AmountText,
+    describe_row,
+    explain_control,
+    quantity_text,
+)
+from tallystick.contracts.aml.measures import MEASURES, row_rule
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
-from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.network.proofs.control_records import IncomingFinding
+from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
 from tallystick.services.books.queries.rejection_advice import money
 from tallystick.services.books.view_models import Asset
-from tallystick.wallet.core.change_description import score
 
 
 def finding_document(finding: Finding2) -> dict[str, Any]:
@@ -37,31 +42,23 @@ def flag_names(flags: int) -> list[str]:
     return [name.lower() for name, flag in RestrictionFlag.__members__.items() if flags & flag]
 
 
-def describe_limit_finding(finding: Finding2, asset: Asset) -> str:
-    """Describe a finding in one sentence.
+def amount_text(asset: Asset | None) -> AmountText:
+    """Return a function that formats minor units of an asset."""
+    if asset is None:
+        return lambda minor: f"{minor:,} minor units"
+    return lambda minor: f"{money(minor, asset.exponent)} {asset.code}"
 
-    Example: `The customer's amount sent in 7 days is 5,200.00 USD; the bank's limit is 5,000.00
-    USD.`
-    """
-    rule = row_rule(finding.rule)
-    if rule is None:
-        flags = ", ".join(flag_names(finding.observed)).replace("_", " ")
-        return f"The account is restricted: {flags}."
-    measure = rule.measure
-    if measure.attested and finding.observed == MISSING:
-        return f"No result was provided for: {measure.noun}."
-    if not measure.threshold_max:
-        return f"The payment has {'a' if finding.observed else 'no'} {measure.noun}."
 
-    def written(value: int) -> str:
-        if measure.unit is Unit.MINOR:
-            return f"{money(value, asset.exponent)} {asset.code}"
-        return score(value) if measure.unit is Unit.BASIS_POINTS else f"{value:,}"
+def describe_limit_finding(finding: Finding2 | IncomingFinding, asset: Asset | None) -> str:
+    """Describe a finding and its result in one sentence."""
+    return explain_control(finding, amount_text(asset)) or "A rule of a later release applied."
 
-    hours = finding.window_s // 3600
-    period = f" in {hours // 24} days" if hours > 24 else f" in {hours} h" if hours else ""
-    whose = "customer's " if rule.per_customer else ""
-    return (
-        f"The {whose}{measure.noun}{period} is {written(finding.observed)}; the "
-        f"{rule.source.name.lower()}'s limit is {written(finding.threshold)}."
-    )
+
+def describe_limit_row(row: LimitRow, asset: Asset) -> str:
+    """Describe a limit row, such as `reject if the balance exceeds 500.00 USD`."""
+    return describe_row(row, amount_text(asset))
+
+
+def limit_quantity(row: LimitRow, value: int, asset: Asset) -> str:
+    """Format a value in the unit of a row's measure."""
+    return quantity_text(MEASURES[row.measure], value, amount_text(asset))

@@ -57,6 +57,19 @@ class KnownLimitSet:
     """None for a customer."""
 
 
+@dataclass(frozen=True, slots=True)
+class BankRoleChange:
+    """An assignment of a bank's role. A holder is None while the role is vacant."""
+
+    place: Place
+    time_ms: int
+    participant: int
+    role: str
+    holder: bytes | None
+    holder_before: bytes | None
+    is_current: bool
+
+
 def limit_sets_in_force(
     look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
 ) -> Page[KnownLimitSet]:
@@ -96,6 +109,27 @@ def bank_roles(look: ReadSnapshot, viewer: Viewer, bank: int) -> dict[str, Party
     held = dict(look.connection.execute(own.order_by(roles.position)).all())
     people = parties_by_account(look, filter(None, held.values()))
     return {role: people[holder] for role, holder in sorted(held.items()) if holder is not None}
+
+
+def bank_role_history(
+    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+) -> Page[BankRoleChange]:
+    """Return one page of the changes to the visible banks' roles, newest first."""
+    table = look.tables.controls.bank_roles
+    roles, conditions = table.c, [of_visible_banks(viewer, ControlDetail.HIDDEN_ROWS, table)]
+    if wanted.bank is not None:
+        conditions.append(roles.bank == wanted.bank)
+    rows, following = versions_page(look, table, conditions, wanted)
+    changes = []
+    for row in rows:
+        same = select(roles.holder).filter_by(bank=row.bank, role=row.role).limit(1)
+        earlier = same.where(roles.position < row.position).order_by(roles.position.desc())
+        later = same.where(roles.position.between(row.position + 1, last_position(look)))
+        holders = row.holder, look.connection.scalar(earlier)
+        is_current = look.connection.execute(later).first() is None
+        place = place_at(row.position)
+        changes.append(BankRoleChange(place, row.time_ms, row.bank, row.role, *holders, is_current))
+    return Page(tuple(changes), look.as_of, following)
 
 
 def _visible(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:

@@ -1,4 +1,4 @@
-"""Each bank's holds, cases and time to decide, for the supervisor. No customer is identified."""
+"""Holds, restrictions, cases and time to decide by bank, for the supervisor, without customers."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
@@ -12,6 +12,7 @@ from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.periods import height_at, height_in
 from tallystick.services.books.queries.reserved_funds import is_review_case
+from tallystick.services.books.queries.restrictions import restriction_counts
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store.case_tables import CASES
 from tallystick.services.books.visibility import ComplianceDetail, Viewer
@@ -36,6 +37,8 @@ class BankReviews:
     cases_overdue: int
     cases_closed: int
     case_median_ms: int | None
+    restrictions: int = 0
+    """The number of restrictions in force."""
 
 
 def review_statistics(look: ReadSnapshot, viewer: Viewer, at_ms: int) -> tuple[BankReviews, ...]:
@@ -74,6 +77,7 @@ def review_statistics(look: ReadSnapshot, viewer: Viewer, at_ms: int) -> tuple[B
         )
     ]
     held, decided, expired, open_, overdue, done = counts
+    restricted = restriction_counts(look, viewer)
     hold_ms = _medians(look.connection.execute(timed.limit(SAMPLE_MAX)))
     newest = durations.order_by(cases.closed_ms.desc()).limit(SAMPLE_MAX)
     case_ms = _medians(look.connection.execute(newest))
@@ -89,8 +93,9 @@ def review_statistics(look: ReadSnapshot, viewer: Viewer, at_ms: int) -> tuple[B
             cases_overdue=overdue[each],
             cases_closed=done[each],
             case_median_ms=case_ms.get(each),
+            restrictions=restricted.get(each, 0),
         )
-        for each in sorted({each for counted in counts for each in counted})
+        for each in sorted({each for counted in (*counts, restricted) for each in counted})
     )
 
 

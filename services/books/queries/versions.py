@@ -65,7 +65,7 @@ def versions_page(
         select(table, blocks.c.time_ms)
         .join_from(table, blocks, blocks.c.height == height_in(position))
         .where(*matching, position >= last)
-        .order_by(position.desc(), table.c.step)
+        .order_by(position.desc(), *table.primary_key)
     ).all()
     has_more = last and look.connection.scalar(newest.where(position < last).limit(1))
     return rows, place_at(last) if has_more else None

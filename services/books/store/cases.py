@@ -41,6 +41,7 @@ class EventKind(StrEnum):
     REOPENED = "reopened"
     HIT_CLEARED = "hit_cleared"
     HIT_CONFIRMED = "hit_confirmed"
+    SEIZURE = "seizure"
 
 
 HIT_DECISIONS: Final = (EventKind.HIT_CLEARED, EventKind.HIT_CONFIRMED)

@@ -187,27 +187,14 @@ def blocked_payments(connection: Connection, hit: bytes) -> list[BlockedPayment]
     return [BlockedPayment(*row) for row in connection.execute(rows)]
 
 
-def stopped_payments(connection: Connection, bank: int) -> list[tuple[BlockedPayment, NextStep]]:
-    """Return a bank's payments with an attested hit, oldest first, each with the next step.
+def next_step(states: Collection[HitState]) -> NextStep:
+    """Return what to do with an amount that hits in these states have blocked.
 
-    A payment can have several hits. One confirmed hit is a reason to seize its amount, but all of
-    them must be cleared to release it.
+    One confirmed hit is a reason to seize the amount, but all hits must be cleared to release it.
     """
-    columns = (BLOCKED.c[name] for name in BlockedPayment._fields)
-    rows = connection.execute(
-        select(HITS.c.state, *columns)
-        .join(HITS, BLOCKED.c.hit == HITS.c.id)
-        .where(HITS.c.bank == bank)
-        .order_by(BLOCKED.c.attested_ms, BLOCKED.c.digest)
-    )
-    found: dict[bytes, tuple[BlockedPayment, set[str]]] = {}
-    for state, *fields in rows:
-        payment = BlockedPayment(*fields)
-        found.setdefault(payment.digest, (payment, set()))[1].add(state)
-    return [
-        (payment, "seize" if "confirmed" in states else "review" if "open" in states else "release")
-        for payment, states in found.values()
-    ]
+    if "confirmed" in states:
+        return "seize"
+    return "release" if set(states) == {"cleared"} else "review"
 
 
 def _decide(connection: Connection, bank: int, hit: str, state: HitState, now_ms: int) -> None:

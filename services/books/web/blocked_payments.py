@@ -22,8 +22,10 @@ REASONS: Final = {
     RejectReason.CAP_PER_PAYMENT: "Per payment",
     RejectReason.ROLLING_TOTAL: "24 hours",
     RejectReason.MISSING_RULE: "No limit set",
+    RejectReason.LIMIT_EXCEEDED: "Visible limit",
+    RejectReason.DECLINED: "Declined",
 }
-"""Options of the rule filter: each reason in `RULED`, with a label short enough for a phone."""
+"""Options of the rule filter: each reason that a rule causes, with a label that fits a phone."""
 _NAMES: Final = ("reason", "bank", "after", "day", "before", "held_after", "ended_after")
 """Query parameters that the compliance page accepts."""
 
@@ -93,7 +95,9 @@ def blocked_payments_on(
         payer_bank=narrowed.bank,
     )
     reasons = REASONS if narrowed.reason is None else (narrowed.reason,)
-    pages = [payments(look, viewer, replace(wanted, reason=each)) for each in reasons]
+    # To a customer, this list would reveal that a rule is behind the neutral reason.
+    shown = () if viewer.is_customer else reasons
+    pages = [payments(look, viewer, replace(wanted, reason=each)) for each in shown]
     found = sorted((each for page in pages for each in page.lines), key=lambda each: each.place)
     ends = [page.next for page in pages if page.next is not None]
     if len(found) > ROWS:

@@ -17,8 +17,7 @@ from tallystick.network.wire.keys import low_s
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
-    Decide,
-    Transfer,
+    Transaction,
     Witness,
 )
 from tallystick.network.wire.transactions.codec import decode
@@ -26,7 +25,7 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.sessions import FORM
 from tallystick.wallet.core.signed_transaction import Signed, seal
 
-T = TypeVar("T", Transfer, Decide)
+T = TypeVar("T", bound=Transaction)
 
 _SIGNATURE: Final = re.compile("0x[0-9a-fA-F]{130}")
 _TOO_LONG: Final = (

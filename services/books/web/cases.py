@@ -15,6 +15,7 @@ from tallystick.services.books.case_views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
+    CaseFile,
     CaseOutcome,
 )
 from tallystick.services.books.cases.actions import (
@@ -26,7 +27,10 @@ from tallystick.services.books.cases.actions import (
 )
 from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.officer import Officer, officer_of
+from tallystick.services.books.queries.blocked_amounts import BlockedAmount, blocked_in_case
 from tallystick.services.books.queries.cases import STATES, case_file, list_cases
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.flow_diagram import flow_diagram
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.request_context import PageRequest
@@ -75,6 +79,10 @@ async def change(visit: PageRequest) -> web.StreamResponse:
         if refused.reason not in _INPUT_ERRORS:
             raise
         return await _case_page(visit, officer, refused.detail, form)
+    if wanted.alert:
+        _, blocked = await visit.ask(_load_case, officer, number)
+        if any(each.step != "review" for each in blocked):
+            return web.Response(status=303, headers={hdrs.LOCATION: f"/cases/{number}/blocked"})
     return _redirect(number)
 
 
@@ -128,13 +136,14 @@ async def _case_page(
     visit: PageRequest, officer: Officer, fault: str = "", typed: Mapping[str, str] | None = None
 ) -> web.Response:
     number = case_number(visit.request.match_info["number"])
-    case = await visit.ask(lambda look, _: case_file(look, officer, number))
+    case, blocked = await visit.ask(_load_case, officer, number)
     await visit.pages.recorder.view(visit.viewer, f"/cases/{number}", "", visit.now_ms)
     return visit.page(
         "case_file.html",
         case.as_of,
         400 if fault else 200,
         case=case,
+        blocked=blocked,
         diagrams=[(flow, flow_diagram(flow)) for flow in case.flow.assets],
         titles={alert.id: alert.title for alert in case.alerts},
         events=EVENT_NAMES,
@@ -144,6 +153,13 @@ async def _case_page(
         typed=typed or {},
         **_NAMES,
     )
+
+
+def _load_case(
+    look: ReadSnapshot, viewer: Viewer, officer: Officer, number: int
+) -> tuple[CaseFile, list[BlockedAmount]]:
+    case = case_file(look, officer, number)
+    return case, blocked_in_case(look, viewer, case)
 
 
 def _change_in(visit: PageRequest, officer: Officer, form: Mapping[str, str]) -> CaseChange:

@@ -87,6 +87,10 @@ KINDS: Final[Mapping[int, str]] = {
     10: "Review decision",
     11: "Attestation",
     12: "Reviewers appointed",
+    14: "Limit rows or roles changed",
+    15: "Accounts linked to a customer",
+    16: "Restriction changed",
+    17: "Seizure",
 }
 """Display name of each transaction type."""
 

@@ -15,10 +15,14 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import (
     access_log,
+    account_controls,
     account_detail,
     account_list,
+    blocked_amounts,
     cases,
     compliance,
+    control_lists,
+    control_signing,
     downloads,
     fraud_alerts,
     hold_review,
@@ -61,13 +65,17 @@ async def home_page(visit: PageRequest) -> web.StreamResponse:
 _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/", home_page),
     ("/compliance", compliance.worklist),
+    ("/compliance/restrictions", control_lists.restricted),
+    ("/compliance/send", control_lists.restricted),  # after the session expired during a POST
     ("/cases", cases.listed),
     ("/cases/{number}", cases.show),
     ("/cases/{number}/export", cases.download),
+    ("/cases/{number}/blocked", blocked_amounts.show),
     ("/case-exports/{table}", cases.spreadsheet),
     ("/access-log", access_log.listed),
     ("/waiting/{digest}", hold_review.show_case),
     ("/rules", limits_and_roles.in_force),
+    ("/rules/limits", control_lists.limits),
     ("/rules/file", downloads.changes_file),
     ("/payments", payments.listed),
     ("/payments/file", downloads.payments_file),
@@ -78,6 +86,7 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/accounts", account_list.listed),
     ("/accounts/file", downloads.accounts_file),
     ("/accounts/{account}", treasury.account),
+    ("/accounts/{account}/controls", account_controls.show),
     ("/accounts/{account}/history", account_detail.history),
     ("/accounts/{account}/statement", account_detail.statement),
     ("/accounts/{account}/statement/file", account_detail.statement_file),
@@ -88,6 +97,12 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/payees/file", payees.listed),
     ("/payees/remove", payees.listed),
     ("/search", search.search),
+)
+
+_CONTROL_FORMS: Final[tuple[tuple[str, PageHandler], ...]] = (
+    ("/accounts/{account}/controls", account_controls.prepare),
+    ("/cases/{number}/blocked", blocked_amounts.act),
+    ("/compliance/send", control_signing.send),
 )
 
 
@@ -146,6 +161,7 @@ def add_pages(
             (hdrs.METH_GET, "/ask", require_sign_in(payment_requests.new_request_form)),
             (hdrs.METH_POST, "/ask", require_sign_in(payment_requests.make)),
         ]
+        routes += [(hdrs.METH_POST, path, require_sign_in(page)) for path, page in _CONTROL_FORMS]
     routes += [
         (hdrs.METH_GET, "/sign-in", login.sign_in_page),
         (hdrs.METH_POST, "/sign-in", login.sign_in),

@@ -15,9 +15,10 @@ from aiohttp import hdrs, web
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
+from tallystick.contracts.aml.explanations import restrictions_text
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import decimals_of, format_amount
-from tallystick.services.books.queries import rejection_advice
+from tallystick.services.books.queries import limit_findings, rejection_advice
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import ComplianceDetail
 from tallystick.services.books.web import formatting
@@ -156,6 +157,10 @@ class PageRenderer:
             "score_rule": score_rule,
             "span": span,
             "finding_says": rejection_advice.describe_finding,
+            "limit_finding_says": limit_findings.describe_limit_finding,
+            "limit_row_says": limit_findings.describe_limit_row,
+            "limit_quantity": limit_findings.limit_quantity,
+            "restriction_says": restrictions_text,
             "strongest": rejection_advice.most_severe_finding,
         }
 

@@ -1,0 +1,152 @@
+"""Plans the seizure of a confirmed hit's amount, and tracks its two signatures.
+
+The cosigner endorses one exact transaction, so its fields are stored in the case's history before
+either reviewer signs. The ledger shows which signatures exist. Any officer can therefore continue.
+"""
+
+import asyncio
+from base64 import b64decode, b64encode
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final, NamedTuple, NoReturn
+
+from msgspec import msgpack
+from sqlalchemy import Connection, select
+
+from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Seize
+from tallystick.services.books.officer import Officer
+from tallystick.services.books.queries.blocked_amounts import BlockedAmount
+from tallystick.services.books.queries.cases import require_case
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.holds import payments_at
+from tallystick.services.books.queries.name_lookup import parties_by_account
+from tallystick.services.books.queries.payment_lookup import positions_of
+from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.restrictions import restrictions_in_force
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.access_log import lock_head
+from tallystick.services.books.store.case_tables import CASE_EVENTS
+from tallystick.services.books.store.cases import CaseKey, EventKind, NewEvent, append_event
+from tallystick.services.books.view_models import KnownPayment
+from tallystick.services.personal_data.authors import conceal
+
+_REFERENCE_BYTES: Final = 16
+"""How much of the restriction's reference a plan stores. An event's value has 160 characters."""
+
+
+class SeizureAccounts(NamedTuple):
+    """The accounts that an officer chooses for a seizure."""
+
+    sender: bytes
+    cosigner: bytes
+    creditor: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedSeizure:
+    """An unsigned seizure, and its progress on the ledger."""
+
+    transaction: Seize
+    digest: TxDigest
+    is_endorsed: bool
+    failure: str
+    """Why this plan can no longer settle, or "" if it can."""
+
+
+async def plan_seizure(
+    books: Books,
+    officer: Officer,
+    number: int,
+    blocked: BlockedAmount,
+    accounts: SeizureAccounts,
+    now_ms: int,
+) -> None:
+    """Add a seizure to a case's history. Raises `Refused(BAD_FIELD)` if it could not settle."""
+    await books.ask(_check_accounts, officer, blocked, accounts)
+    key, restriction, asset = CaseKey(officer.bank, number), blocked.restriction, blocked.asset
+    until_ms = now_ms + books.genesis.parameters.max_validity_ms // 2
+    fields = restriction.reference[:_REFERENCE_BYTES], *accounts, restriction.amount_minor, until_ms
+    text = (
+        f"{money(restriction.amount_minor, asset.exponent)} {asset.code} from account "
+        f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
+    )
+    author = await asyncio.to_thread(conceal, books.keys, officer.name)
+    value = b64encode(msgpack.encode(fields)).decode()
+
+    def write(connection: Connection) -> None:
+        lock_head(connection, key.bank)
+        require_case(connection, key)
+        event = NewEvent(EventKind.SEIZURE, now_ms, author, value, text=text)
+        append_event(connection, books.keys, key, event)
+
+    await books.database.keep(write)
+
+
+def planned_seizure(
+    look: ReadSnapshot, officer: Officer, number: int, blocked: BlockedAmount, now_ms: int
+) -> PlannedSeizure | None:
+    """Return a case's latest plan to seize a blocked amount, if it has one."""
+    seize = _latest_plan(look, CaseKey(officer.bank, number), blocked)
+    if seize is None:
+        return None
+    digest = Digester(Domain(seize.chain, genesis_hash(look.genesis))).digest(seize)
+    endorsements = _sent(look, officer, seize.cosigner, digest)
+    failure = ""
+    if seize.amount_minor != blocked.restriction.amount_minor:
+        failure = "The blocked amount has changed since the seizure was prepared."
+    elif seize.valid_until_ms <= now_ms:
+        failure = "The prepared seizure has expired."
+    for each in (*endorsements, *_sent(look, officer, seize.account, seize.id)):
+        if each.reason is not None and each.reason is not RejectReason.ID_TAKEN:
+            failure = f"The ledger rejected a signature. {each.reason.sentence}"
+    is_endorsed = any(each.status is Status.SETTLED for each in endorsements)
+    return PlannedSeizure(seize, digest, is_endorsed, failure)
+
+
+def _latest_plan(look: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:
+    events, reference = CASE_EVENTS.c, blocked.restriction.reference
+    plans = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
+    for value in look.connection.scalars(plans.order_by(events.number.desc())).all():
+        prefix, sender, cosigner, creditor, minor, until_ms = msgpack.decode(b64decode(value))
+        if reference.startswith(prefix):
+            id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(look.genesis))
+            envelope = chain, look.genesis.lane, AccountId(sender), PaymentId(id_), until_ms, ZERO
+            moved = AccountId(blocked.account), creditor, blocked.asset.code, minor
+            return Seize(*envelope, *moved, False, reference, cosigner)
+    return None
+
+
+def _sent(look: ReadSnapshot, officer: Officer, sender: bytes, id_: bytes) -> list[KnownPayment]:
+    positions = positions_of(look, officer.viewer, PaymentQuery(id=id_))
+    found = payments_at(look, officer.viewer, positions).values()
+    return [each for each in found if each.payer.account == sender]
+
+
+def _check_accounts(
+    look: ReadSnapshot, officer: Officer, blocked: BlockedAmount, accounts: SeizureAccounts
+) -> None:
+    known = parties_by_account(look, accounts)
+    for account in accounts:
+        if account not in known or known[account].participant != officer.bank:
+            _refuse(f"Your bank has no account {account.hex()}.")
+    if accounts.sender == accounts.cosigner:
+        _refuse("A seizure needs two reviewers. Choose another account as the cosigner.")
+    wanted = ControlQuery(account=accounts.creditor, limit=LIMIT_MAX)
+    restrictions = restrictions_in_force(look, officer.viewer, wanted).lines
+    if accounts.creditor == blocked.account:
+        _refuse("The blocked account must differ from the customer's account.")
+    if not any(each.flags & STOPS_DEBITS for each in restrictions):
+        _refuse("The blocked account's debits are not stopped. Stop them on its controls page.")
+
+
+def _refuse(message: str) -> NoReturn:
+    raise Refused(RejectReason.BAD_FIELD, message)

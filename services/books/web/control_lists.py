@@ -1,0 +1,47 @@
+"""The pages that list limit rows, bank roles and restrictions, each in force or as a history."""
+
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.queries import limit_rows, restrictions
+from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.books.visibility import ControlDetail
+from tallystick.services.books.web.request_context import PageRequest
+
+_LIMIT_VIEWS: Final = {
+    "": ("In force", limit_rows.limit_sets_in_force),
+    "history": ("Changes", limit_rows.limit_set_history),
+    "roles": ("Bank roles", limit_rows.bank_role_history),
+}
+
+
+async def limits(visit: PageRequest) -> web.StreamResponse:
+    """Render the limit rows in force, their changes, or the changes to bank roles."""
+    view = visit.field("view") if visit.field("view") in _LIMIT_VIEWS else ""
+    wanted = _query(visit, ControlDetail.HIDDEN_ROWS)
+    page = await visit.ask(lambda look, viewer: _LIMIT_VIEWS[view][1](look, viewer, wanted))
+    views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
+    banks = {each.id: each.name for each in visit.pages.books.genesis.participants}
+    return visit.page("limit_rows.html", page.as_of, page=page, view=view, views=views, banks=banks)
+
+
+async def restricted(visit: PageRequest) -> web.StreamResponse:
+    """Render the restrictions in force, or their changes including seizures."""
+    view = "history" if visit.field("view") == "history" else ""
+    find = restrictions.restriction_history if view else restrictions.restrictions_in_force
+    wanted = _query(visit, ControlDetail.RESTRICTIONS)
+    page, bank = await visit.ask(find, wanted), "" if wanted.bank is None else wanted.bank
+    views = {"": "In force", "history": "Changes and seizures"}
+    return visit.page("restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank)
+
+
+def _query(visit: PageRequest, detail: ControlDetail) -> ControlQuery:
+    if not visit.viewer.may_see_controls(detail, visit.viewer.bank):
+        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
+    before, genesis = visit.field("before"), visit.pages.books.genesis
+    bank = {str(each.id): int(each.id) for each in genesis.participants}.get(visit.field("bank"))
+    return ControlQuery(bank=bank, before=parse_place(before) if before else None)
