@@ -20,10 +20,12 @@ if TYPE_CHECKING:
     from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
     from tallystick.network.wire.transactions.controls import RestrictionFlag
+    from tallystick.network.wire.transactions.queues import BusinessDay
     from tallystick.wallet.blocking import BlockingWallet
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core import outcomes
     from tallystick.wallet.core.authorization import Authorization
+    from tallystick.wallet.core.calendar_plan import OpeningHours, business_days
     from tallystick.wallet.core.control_builder import customer_pseudonym
     from tallystick.wallet.core.deal import Deal
     from tallystick.wallet.core.deal_status import DealState, DealStatus, PendingDeal
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
         Settled,
     )
     from tallystick.wallet.core.payee_credential import Badge
+    from tallystick.wallet.core.payment_queue import Calendar, PaymentQueue, QueuedPayment
     from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
     from tallystick.wallet.errors import (
         NotAccepted,
@@ -73,6 +76,9 @@ _HOMES = {
     "tallystick.network.wire.transactions.controls": ("RestrictionFlag",),
     "tallystick.wallet.core.control_builder": ("customer_pseudonym",),
     "tallystick.wallet.core.authorization": ("Authorization",),
+    "tallystick.network.wire.transactions.queues": ("BusinessDay",),
+    "tallystick.wallet.core.calendar_plan": ("OpeningHours", "business_days"),
+    "tallystick.wallet.core.payment_queue": ("Calendar", "PaymentQueue", "QueuedPayment"),
     "tallystick.wallet.core.deal": ("Deal",),
     "tallystick.wallet.core.deal_status": ("DealState", "DealStatus", "PendingDeal"),
     "tallystick.wallet.core.payee_credential": ("Badge",),
@@ -125,6 +131,8 @@ __all__ = [
     "Badge",
     "Balance",
     "BlockingWallet",
+    "BusinessDay",
+    "Calendar",
     "Deal",
     "DealState",
     "DealStatus",
@@ -136,11 +144,14 @@ __all__ = [
     "NetworkFile",
     "NotAccepted",
     "NotTaken",
+    "OpeningHours",
     "Outcome",
     "OutcomeUnknown",
+    "PaymentQueue",
     "PaymentRequest",
     "Pending",
     "PendingDeal",
+    "QueuedPayment",
     "Receipt",
     "Received",
     "Rejected",
@@ -159,6 +170,7 @@ __all__ = [
     "WalletError",
     "absence_from_bytes",
     "absence_to_bytes",
+    "business_days",
     "customer_pseudonym",
     "errors",
     "load_genesis",

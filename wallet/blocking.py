@@ -182,6 +182,19 @@ class BlockingWallet:
     deal_status = _blocking(Wallet.deal_status)
     pending_deals = _blocking(Wallet.pending_deals)
 
+    # Queues and the business day
+    queue_payment = _blocking(Wallet.queue_payment)
+    queue = _blocking(Wallet.queue)
+    cancel_queued = _blocking(Wallet.cancel_queued)
+    set_priority = _blocking(Wallet.set_priority)
+    move_to_front = _blocking(Wallet.move_to_front)
+    move_to_end = _blocking(Wallet.move_to_end)
+    calendar = _blocking(Wallet.calendar)
+    plan_calendar = _blocking(Wallet.plan_calendar)
+    set_calendar = _blocking(Wallet.set_calendar)
+    plan_extension = _blocking(Wallet.plan_extension)
+    extend_day = _blocking(Wallet.extend_day)
+
     # Held payments
     wait_for_outcome = _blocking(Wallet.wait_for_outcome)
     waiting = _blocking(Wallet.waiting)

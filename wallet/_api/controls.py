@@ -247,7 +247,7 @@ class ControlsMixin(ControlQueriesMixin):
         *,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Endorse a change of limits as its author, or a seizure as its cosigner.
+        """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
 
         The endorsement covers exactly this transaction, including its id and deadline, and cannot
         be withdrawn. Another account with other keys must then sign and send the transaction.

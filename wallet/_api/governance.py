@@ -33,6 +33,7 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transaction,
 )
+from tallystick.network.wire.transactions.queues import ExtendDay
 from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
 from tallystick.wallet.core import account_record, control_builder, tx_builder
@@ -192,7 +193,7 @@ class GovernanceMixin(SubmissionMixin):
         return await self._sign_and_send(planned.transaction, id is not None, wait, timeout_s)
 
     async def check_endorsement(self, transaction: Transaction) -> None:
-        """Check that a change or seizure has the endorsement that the ledger will require.
+        """Check that a change, seizure or extension has the endorsement that the ledger requires.
 
         A rejection with ENDORSEMENT_MISSING would use up the transaction's id, so `change` and
         `seize` call this first. If the token may not read the endorser's transactions, the check
@@ -310,7 +311,7 @@ class GovernanceMixin(SubmissionMixin):
 
     async def _endorser(self, transaction: Transaction) -> bytes | None:
         """Return the account that must endorse a transaction, or None if none is required."""
-        if isinstance(transaction, Seize):
+        if isinstance(transaction, Seize | ExtendDay):
             return None if len(transaction.witnesses) >= 2 else transaction.cosigner
         if not isinstance(transaction, Change | ChangePolicy):
             return None

@@ -54,8 +54,8 @@ LOOKUPS_MAX: Final = 16
 class InstructionsMixin(GovernanceMixin):
     """The `Wallet` methods for splits and redemptions, and the steps that instructions share."""
 
-    _has_instructions = False
-    """Whether a node has reported a protocol level that supports instructions."""
+    _reported_level = 0
+    """A protocol level that a node has reported. The level never decreases."""
 
     async def pay_split(
         self,
@@ -254,8 +254,8 @@ class InstructionsMixin(GovernanceMixin):
         in_time = (each for each in found if each[1].settle_by_ms >= max(now_ms, time_ms))
         return PendingInstructions(tuple(in_time), time_ms)
 
-    async def _require_instructions(self, what: str) -> None:
-        """Raise `NotSent` if every responding node reports a protocol level below 5.
+    async def _require_instructions(self, what: str, level: int = build.LEVEL) -> None:
+        """Raise `NotSent` if every responding node reports a protocol level below `level`.
 
         One node's word for a sufficient level is enough, because validators check it again.
         """
@@ -264,17 +264,17 @@ class InstructionsMixin(GovernanceMixin):
 
         def read(_: Endpoint, answer: HttpAnswer) -> None:
             levels.append(read_json(answer, StatusAnswer).level)
-            if levels[-1] < build.LEVEL:
+            if levels[-1] < level:
                 raise NotFound("another node may already have reached the level")
 
-        if self._has_instructions:
+        if self._reported_level >= level:
             return
         with suppress(NotFound, Denied, Unreachable):
             await self.reader.first("/v1/status", read)
-            self._has_instructions = True
-        if levels and not self._has_instructions:
+            self._reported_level = max(self._reported_level, *levels)
+        if levels and self._reported_level < level:
             detail = (
-                f"{what} requires protocol level {build.LEVEL}, but the network is at level "
+                f"{what} requires protocol level {level}, but the network is at level "
                 f"{max(levels)}. Nothing was signed."
             )
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)

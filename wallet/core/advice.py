@@ -28,7 +28,25 @@ _BY_REASON: Final[Mapping[RejectReason, str]] = {
     RejectReason.ALREADY_COMMITTED: "To change the terms, cancel your side first.",
     RejectReason.DEAL_SETTLED: "A deal settles only once. Give a new deal a new name.",
     RejectReason.UNMATCHED: "Agree on a new deadline with the counterparty, and commit again.",
+    RejectReason.REVOKED: "To make the payment after all, send it again with a new id.",
+    RejectReason.NOT_FUNDED: "Add funds, then send the payment again with a new id.",
+    RejectReason.UNSETTLED_AT_CLOSE: "Send the payment again on the next business day, with a new "
+    "id.",
+    RejectReason.QUEUE_FULL: "`tallystick queue show` and `wallet.queue` list the queued payments.",
+    **dict.fromkeys(
+        (
+            RejectReason.AFTER_CUSTOMER_CUTOFF,
+            RejectReason.AFTER_INTERBANK_CUTOFF,
+            RejectReason.BUSINESS_DAY_CLOSED,
+        ),
+        "`tallystick calendar show` and `wallet.calendar` list the business days. With a new id and "
+        "an earliest time in the next one, you can send the payment now.",
+    ),
 }
+STILL_QUEUED: Final = (
+    "The payment is not final, and the payee has not been paid. Do not pay again. Wait for it with "
+    "`tallystick queue wait` or `wallet.wait_for_outcome`."
+)
 _DECLINED_CAPTURE: Final = (
     "The authorization is still open, but the payer cannot pay or the payee cannot receive at "
     "present. Contact your bank. You can capture again until the authorization expires."

@@ -7,7 +7,7 @@ from tallystick.wallet.errors import OutcomeUnknown
 
 
 class Held(OutcomeUnknown):
-    """The payment is held for manual review, with its funds reserved. Do not pay it again."""
+    """The payment is held with its funds reserved, or is queued. Do not pay it again."""
 
     hint = (
         "Do not pay again. Repeat the call, or use `wallet.wait_for_outcome`, to get the final "

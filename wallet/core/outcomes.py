@@ -14,13 +14,14 @@ from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.proofs.non_inclusion import Absence
 from tallystick.network.proofs.outcome_checks import moved_in
 from tallystick.network.proofs.payment_details import Payment, PaymentFields, legs_in, payment_of
+from tallystick.network.proofs.postings import was_queued
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason, reason_of
 from tallystick.network.wire.transactions import Instruction, Transaction
 from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet import transaction_ref as reference
-from tallystick.wallet.core.advice import advice_for
+from tallystick.wallet.core.advice import STILL_QUEUED, advice_for
 
 T = TypeVar("T")
 
@@ -128,8 +129,18 @@ class Proven(Told, PaymentFields):
         return legs_in(signed, self.exponents, moved_minor)
 
     @property
+    def was_queued(self) -> bool:
+        """Whether the payment is in its bank's queue, or left it with this outcome."""
+        signed = self._transaction
+        if self.receipt is None or signed is None:
+            return False
+        return was_queued(signed, self.receipt.outcome)
+
+    @property
     def advice(self) -> str:
         """What to do about an outcome that did not settle. It can be empty."""
+        if isinstance(self, Interim) and self.is_queued:
+            return STILL_QUEUED
         reason = getattr(self, "reason", None)
         return "" if reason is None else advice_for(reason, self._transaction)
 
@@ -368,6 +379,11 @@ class Interim(Proven):
     def is_authorized(self) -> bool:
         """Whether this is an authorization that awaits capture. The payee has not been paid."""
         return self.reason is RejectReason.AWAITING_CAPTURE
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the payment is in its bank's queue. No money has moved or been reserved."""
+        return self.state == "queued"
 
     @property
     def sentence(self) -> str:

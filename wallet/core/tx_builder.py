@@ -43,6 +43,7 @@ from tallystick.network.wire.transactions import (
     Redeem,
     ReplaceKeys,
     Resolve,
+    SetCalendar,
     Transaction,
     Transfer,
 )
@@ -448,6 +449,8 @@ def _bare(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
+    if isinstance(transaction, SetCalendar):
+        transaction = msgspec.structs.replace(transaction, replaces=ZERO)
     if isinstance(transaction, Change | ChangePolicy):
         lists = {
             name: tuple(

@@ -53,7 +53,7 @@ def moment_ms(text: str, local: Local | None = None) -> int:
 
 
 def _moment(text: str) -> datetime:
-    plain = _with_year_first(text)
+    plain = with_year_first(text)
     try:
         moment = datetime.fromisoformat(plain)
     except ValueError:
@@ -61,7 +61,7 @@ def _moment(text: str) -> datetime:
     return datetime.combine(moment, _END_OF_DAY) if _ISO_DAY.fullmatch(plain) else moment
 
 
-def _with_year_first(text: str) -> str:
+def with_year_first(text: str) -> str:
     """Convert a date such as 31.3.2027 to ISO format (2027-03-31), and return other text unchanged.
 
     A date written with slashes or dashes may have the month first, so it is refused if it is

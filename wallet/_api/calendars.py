@@ -1,0 +1,171 @@
+"""`Wallet` methods that read and set an asset's business days (protocol level 6).
+
+`core.calendar_plan` generates the days from local opening hours.
+"""
+
+from collections.abc import Sequence
+from datetime import date, timedelta
+
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT, ExtendDay, SetCalendar
+from tallystick.network.wire.transactions.queues import BusinessDay, date_of
+from tallystick.wallet._api.instructions import InstructionsMixin
+from tallystick.wallet.argument_checks import account_from, id_from, refusing
+from tallystick.wallet.core import queue_builder
+from tallystick.wallet.core.outcomes import Outcome
+from tallystick.wallet.core.payment_queue import Calendar, calendar_in
+from tallystick.wallet.errors import NotSent
+
+
+class CalendarsMixin(InstructionsMixin):
+    """The `Wallet` methods for the business day."""
+
+    async def calendar(self, asset: str) -> Calendar:
+        """Return an asset's business days and current phase, verified by a proof.
+
+        Args:
+            asset: The asset code.
+
+        Returns:
+            The calendar as of `Calendar.height`. It has no days if the asset settles around the
+            clock.
+
+        Raises:
+            NotSent: The asset is unknown, or the network is below protocol level 6.
+            Denied: The token is invalid.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        await self._require_asset("A calendar", asset)
+        return calendar_in(await self.record(f"calendar/{asset}"), asset)
+
+    async def plan_calendar(
+        self,
+        asset: str,
+        days: Sequence[BusinessDay],
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+    ) -> SetCalendar:
+        """Build a transaction that replaces the business days that have not opened yet, without
+        signing or sending it.
+
+        Args:
+            asset: The asset code.
+            days: Up to 128 days, for example from `business_days`. Without any, the asset settles
+                around the clock after the current day.
+            id: The idempotency key, as in `pay`. Random by default.
+
+        Returns:
+            The unsigned transaction, for `set_calendar` or an approval file.
+
+        Raises:
+            NotSent: The days are impossible or conflict with a day that has opened, or the network
+                is below protocol level 6.
+            Unreachable: No node responded.
+        """
+        current, now_ms = (await self.calendar(asset)).record, self._time_ms()
+        draft = queue_builder.set_calendar(
+            self.terms, asset, days, current, account=self.account, id=id_from(id), now_ms=now_ms
+        )
+        conflict = queue_builder.calendar_conflict(current, draft.days, now_ms)
+        if conflict and await self._earlier.outcome(draft) is None:  # else a repeated call
+            raise NotSent(RejectReason.CALENDAR_CONFLICT, conflict)
+        return draft
+
+    async def set_calendar(
+        self, planned: SetCalendar, *, timeout_s: float | None = None
+    ) -> Outcome:
+        """Sign and submit a calendar. The wallet must use the root account of the asset's issuer,
+        or the governor's account.
+
+        Args:
+            planned: The result of `plan_calendar`.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome. The
+            reason STALE means that the calendar has changed since it was planned.
+
+        Raises:
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Repeat the call.
+        """
+        return await self._sign_and_send(planned, True, "final", timeout_s)
+
+    async def plan_extension(
+        self,
+        asset: str,
+        by: timedelta,
+        *,
+        day: date | None = None,
+        customers: bool = True,
+        cosigner: AccountId | str | None = None,
+        id: PaymentId | str | None = None,  # noqa: A002
+    ) -> ExtendDay:
+        """Build a transaction that postpones a day's cut-offs and close, without signing or sending
+        it.
+
+        An extension needs two operators. Either `cosigner` calls `endorse` before you call
+        `extend_day`, or two keys of the wallet's account sign it. An operator is the governor, or
+        the root account or a reviewer of the asset's issuer.
+
+        Args:
+            asset: The asset code.
+            by: The duration to add. The transaction contains the resulting times, so sending it
+                twice does not extend the day twice.
+            day: The business date. Defaults to the day that is open or opens next.
+            customers: Whether to postpone the customer cut-off as well.
+            cosigner: The second operator's account.
+            id: The idempotency key, as in `pay`. Random by default.
+
+        Returns:
+            The unsigned transaction.
+
+        Raises:
+            NotSent: There is no such day, it has closed, or it would run into the next day.
+            Unreachable: No node responded.
+        """
+        current = await self.calendar(asset)
+        found = next((each for each in current.days if day in (None, date_of(each.date))), None)
+        if found is None:
+            which = "business day" if day is None else f"business day {day}"
+            detail = f"{asset} has no {which} that is open or still to come"
+            raise NotSent(RejectReason.CALENDAR_CONFLICT, detail)
+        by_ms = by // timedelta(milliseconds=1)
+        return queue_builder.extend_day(
+            self.terms,
+            asset,
+            current.record,
+            found,
+            (by_ms if customers else 0, by_ms),
+            account=self.account,
+            cosigner=NO_ACCOUNT if cosigner is None else account_from(cosigner),
+            id=id_from(id),
+            now_ms=self._time_ms(),
+        )
+
+    async def extend_day(self, planned: ExtendDay, *, timeout_s: float | None = None) -> Outcome:
+        """Sign and submit an extension that its cosigner has endorsed.
+
+        Args:
+            planned: The result of `plan_extension`.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome.
+
+        Raises:
+            NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Repeat the call.
+        """
+        await self.check_endorsement(planned)
+        return await self._sign_and_send(planned, True, "final", timeout_s)
+
+    async def _require_asset(self, what: str, asset: str) -> None:
+        """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
+        await self._require_instructions(what, queue_builder.LEVEL)
+        await self._know(asset)
+        with refusing():
+            self.terms.known_asset(asset)

@@ -1,0 +1,297 @@
+"""`Wallet` methods for a bank's queued payments (protocol level 6).
+
+    outcome = await bank.queue_payment(other_bank, "2500000.00", "USD", id="mm-17")
+    if isinstance(outcome, Interim):                    # queued
+        outcome = await bank.wait_for_outcome(outcome)  # Settled, Rejected or Expired
+
+The ledger decides when a payment settles, and who may manage a queue.
+"""
+
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from decimal import Decimal
+from typing import Final, TypeAlias
+
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Instruction, Leg, Priority
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.network.wire.transactions.queues import QueueAction
+from tallystick.wallet._api.calendars import CalendarsMixin
+from tallystick.wallet.argument_checks import account_from, id_from, refusing
+from tallystick.wallet.core import instruction_builder, queue_builder
+from tallystick.wallet.core.held_error import Held
+from tallystick.wallet.core.instruction_builder import PendingKey, deadline_ms, pending_key_of
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, instruction_in
+from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, queue_in
+from tallystick.wallet.core.queue_builder import LEVEL, PriorityName, priority_of
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import NotSent
+from tallystick.wallet.submission.retry import Wait
+
+Queued: TypeAlias = QueuedPayment | Interim | Reference | PaymentId | str
+"""Identifies a queued payment. An id alone names a payment of the wallet's own account."""
+
+QUEUED_FOR_MS: Final = 86_400_000
+"""How long a payment without a latest time can stay queued after it becomes due."""
+
+
+class QueuesMixin(CalendarsMixin):
+    """The `Wallet` methods that send, read and manage queued payments."""
+
+    async def queue_payment(
+        self,
+        creditor: AccountId | str,
+        amount: str | Decimal,
+        asset: str,
+        *,
+        priority: PriorityName = "normal",
+        earliest: datetime | timedelta | None = None,
+        latest: datetime | timedelta | None = None,
+        for_customer: bool = False,
+        may_wait: bool = False,
+        id: PaymentId | str | None = None,  # noqa: A002
+        payload_root: bytes = ZERO,
+        wait: Wait = "ordered",
+        timeout_s: float | None = None,
+        keep: Callable[[Signed], None] | None = None,
+    ) -> Outcome:
+        """Pay at once if possible, and otherwise place the payment in the bank's queue. Requires
+        protocol level 6.
+
+        Only a bank's root account and its settlement account can queue. From any other account this
+        is an ordinary payment. The cut-offs of the asset's business day apply.
+
+        Args:
+            creditor: The payee's account.
+            amount: The amount, as a string such as "12.50" or a `Decimal`.
+            asset: The asset code.
+            priority: "normal", "high" or "urgent". Urgent and high payments settle in order, and
+                block the account's normal payments while they are queued.
+            earliest: The payment does not settle before this time, or this duration from now.
+            latest: The payment expires if it is still queued at this time, or this duration from
+                now. The default is 24 hours after it becomes due, and the maximum is 30 days.
+            for_customer: Whether the bank pays for a customer, so the customer cut-off applies.
+            may_wait: Whether a funded payment can be held for manual review until `latest`.
+            id: The idempotency key, as in `pay`. A repeated call returns the first payment's latest
+                outcome, and does not change its priority or times. Random by default.
+            payload_root: A commitment to off-ledger details, as in `pay`.
+            wait: The state to wait for: "received", "accepted" or "ordered". To wait for a queued
+                payment to end, call `wait_for_outcome`.
+            timeout_s: The maximum time to wait, in seconds.
+            keep: Called with the signed transaction before it is sent.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`, or `Interim` with `is_queued` set. The reasons
+            QUEUE_FULL, AFTER_CUSTOMER_CUTOFF, AFTER_INTERBANK_CUTOFF and BUSINESS_DAY_CLOSED are
+            final, and use up the id.
+
+        Raises:
+            NotSent: An argument is invalid, or the network is below protocol level 6.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
+            Denied: The token is invalid or does not permit the transaction.
+            Unreachable: No node could be reached. Nothing was sent.
+        """
+        await self._require_instructions("A queued payment", LEVEL)
+        await self._know(asset)
+        now_ms = self._time_ms()
+        earliest_ms = 0 if earliest is None else deadline_ms(earliest, now_ms)
+        usual_ms = max(now_ms, earliest_ms) + QUEUED_FOR_MS
+        latest_ms = usual_ms if latest is None else deadline_ms(latest, now_ms)
+        if latest_ms < earliest_ms:
+            raise NotSent(RejectReason.BAD_FIELD, "the latest time is before the earliest time")
+        with refusing():
+            leg = Leg(self.account, account_from(creditor), asset, self.terms.minor(amount, asset))
+        draft = instruction_builder.instruction(
+            self.terms,
+            [leg],
+            account=self.account,
+            id=id_from(id),
+            now_ms=now_ms,
+            settle_by_ms=max(latest_ms, now_ms + 1),
+            options=InstructionOption.MAY_QUEUE
+            | InstructionOption.FOR_CUSTOMER * bool(for_customer)
+            | InstructionOption.MAY_HOLD * bool(may_wait),
+            priority=priority_of(priority),
+            earliest_ms=earliest_ms,
+            payload_root=payload_root,
+        )
+        if latest_ms <= now_ms:
+            return await self._earlier_attempt(draft, timeout_s)
+        return await self._send_instruction(draft, id is not None, timeout_s, wait, keep)
+
+    async def queue(self, asset: str, *, bank: int | None = None) -> PaymentQueue:
+        """Return a bank's queue in one asset, with a proof that it is complete.
+
+        Args:
+            asset: The asset code.
+            bank: The bank's participant id. Defaults to the bank of the wallet's account. Only a
+                supervisor may read another bank's queue.
+
+        Returns:
+            The queue as of `PaymentQueue.height`.
+
+        Raises:
+            NotSent: The asset is unknown, or the network is below protocol level 6.
+            Denied: The token is invalid or may not read this queue.
+            Untrusted: No node returned a valid proof.
+            Unreachable: No node responded.
+        """
+        await self._require_asset("A queue", asset)
+        bank = (await self.balance()).participant if bank is None else bank
+        return queue_in(await self.record(f"queue/{bank}/{asset}"), bank, asset, self.terms)
+
+    async def cancel_queued(
+        self,
+        payment: Queued,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Remove a payment from the queue. The payment ends as `Rejected` with the reason REVOKED.
+
+        The wallet's account must be the payer, or the root account or a reviewer of its bank.
+
+        Args:
+            payment: An entry of `queue`, the payment's `Interim` outcome or `Reference`, or the id
+                with which the wallet's account sent it.
+            id: The idempotency key of the cancellation. By default it is derived from the payment,
+                so a repeated call returns the first result.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            the payment was cancelled. `Rejected` with the reason NOT_PENDING means that it had
+            already ended, or that this account may not cancel it.
+
+        Raises:
+            NotSent: The payment was not sent with `queue_payment`.
+            NotFound: The payment is unknown.
+            NotAccepted: The validators refused the transaction before ordering it.
+            OutcomeUnknown: The cancellation may still take effect. Repeat the call.
+        """
+        pending = await self._queued_key(payment)
+        action = ResolveAction.CANCEL if pending.payer == self.account else ResolveAction.DENY
+        return await self._resolve_pending(pending, action, id, timeout_s)
+
+    async def set_priority(
+        self,
+        payment: Queued,
+        priority: PriorityName,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Move a queued payment behind the others of a new priority. Nothing changes if the payment
+        already has that priority.
+
+        Args:
+            payment: The queued payment, as in `cancel_queued`.
+            priority: "normal", "high" or "urgent".
+            id: The idempotency key of the change. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The outcome of the change, as in `cancel_queued`.
+
+        Raises:
+            NotSent: The priority is invalid, or the payment was not sent with `queue_payment`.
+            NotFound: The payment is unknown.
+            OutcomeUnknown: The change may still take effect. Repeat the call.
+        """
+        new = priority_of(priority)
+        return await self._manage_queue(payment, QueueAction.SET_PRIORITY, id, timeout_s, new)
+
+    async def move_to_front(
+        self,
+        payment: Queued,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Move a queued payment ahead of the other payments of its priority.
+
+        Args:
+            payment: The queued payment, as in `cancel_queued`.
+            id: The idempotency key of the change. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The outcome of the change, as in `cancel_queued`.
+
+        Raises:
+            NotSent: The payment was not sent with `queue_payment`.
+            NotFound: The payment is unknown.
+            OutcomeUnknown: The change may still take effect. Repeat the call.
+        """
+        return await self._manage_queue(payment, QueueAction.MOVE_TO_FRONT, id, timeout_s)
+
+    async def move_to_end(
+        self,
+        payment: Queued,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Move a queued payment behind the other payments of its priority.
+
+        Args:
+            payment: The queued payment, as in `cancel_queued`.
+            id: The idempotency key of the change. Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            The outcome of the change, as in `cancel_queued`.
+
+        Raises:
+            NotSent: The payment was not sent with `queue_payment`.
+            NotFound: The payment is unknown.
+            OutcomeUnknown: The change may still take effect. Repeat the call.
+        """
+        return await self._manage_queue(payment, QueueAction.MOVE_TO_END, id, timeout_s)
+
+    async def _manage_queue(
+        self,
+        payment: Queued,
+        action: QueueAction,
+        id_: PaymentId | str | None,
+        timeout_s: float | None,
+        priority: Priority = Priority.NORMAL,
+    ) -> Outcome:
+        draft = queue_builder.manage_queue(
+            self.terms,
+            await self._queued_key(payment),
+            action,
+            account=self.account,
+            id=id_from(id_),
+            now_ms=self._time_ms(),
+            priority=priority,
+        )
+        return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
+
+    async def _queued_key(self, payment: Queued) -> PendingKey:
+        """Return the fields that identify a payment, read from a verified receipt."""
+        self._check_open()
+        if isinstance(payment, QueuedPayment):
+            payment = Reference(payment.payer, payment.id, TxDigest(b""), BodyId(b""))
+        elif not isinstance(payment, Interim | Reference):
+            payment = Reference(self.account, id_from(payment), TxDigest(b""), BodyId(b""))
+        found = payment if isinstance(payment, Interim) else await self._latest(payment)
+        signed = instruction_in(found)
+        if signed is None or not signed.options & InstructionOption.MAY_QUEUE:
+            detail = "this is not a payment that can be queued; nothing was sent"
+            raise NotSent(RejectReason.NOT_PENDING, detail)
+        return pending_key_of(signed, found.reference.digest)
+
+    async def _earlier_attempt(self, draft: Instruction, timeout_s: float | None) -> Outcome:
+        """Return the outcome for a retry that comes after the payment's latest time."""
+        try:
+            first = await self._earlier.before_signing(draft, timeout_s)
+        except Held as held:
+            return held.outcome
+        if first is None:
+            detail = "the latest time has already passed; nothing was sent"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        return first

@@ -1,0 +1,130 @@
+"""Generates business days from a time zone, local opening hours and holidays.
+
+The ledger knows only instants, so daylight saving time is resolved here, for each day separately.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from typing import Final
+from zoneinfo import ZoneInfo, available_timezones
+
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.queues import BusinessDay, calendar_fault, date_number
+from tallystick.wallet.errors import own_errors
+from tallystick.wallet.tabular.typed_times import date_in, time_of_day
+
+WEEKDAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+PERIOD_DAYS_MAX: Final = 3_660
+"""The most calendar days that are searched for business days."""
+
+
+@dataclass(frozen=True, slots=True)
+class OpeningHours:
+    """The local times of a business day, written like "07:00", "5:30 pm" or "24:00".
+
+    Attributes:
+        zone: An IANA time zone, such as "Europe/Berlin".
+        opens: The opening.
+        closes: The close, at which the last netting runs.
+        customer_cutoff: The end of payments for customers. Defaults to the interbank cut-off.
+        interbank_cutoff: The end of the banks' own payments. Defaults to the close.
+        opens_day_before: Whether the opening is on the calendar day before the business date.
+        weekend: The weekdays that are not business days, by their English names.
+    """
+
+    zone: str
+    opens: str
+    closes: str
+    customer_cutoff: str = ""
+    interbank_cutoff: str = ""
+    opens_day_before: bool = False
+    weekend: Sequence[str] = ("saturday", "sunday")
+
+
+@own_errors
+def business_days(
+    hours: OpeningHours,
+    first: date | str,
+    last: date | str | None = None,
+    holidays: Collection[date | str] = (),
+) -> tuple[BusinessDay, ...]:
+    """Generate the business days of a period, for `Wallet.plan_calendar`.
+
+    A local time that a clock change skips is moved forward by that change. A time that occurs twice
+    means its first occurrence.
+
+    Args:
+        hours: The time zone, opening hours and weekend.
+        first: The first date of the period.
+        last: The last date. By default, the period ends after 128 business days.
+        holidays: The dates on which the system is closed.
+
+    Returns:
+        The days in ascending order.
+
+    Raises:
+        NotSent: A time, date or zone is invalid, the times are out of order, or the period has no
+            business day or more than 128.
+    """
+    zone, weekend = zone_named(hours.zone), {_weekday(name) for name in hours.weekend}
+    interbank = hours.interbank_cutoff or hours.closes
+    texts = hours.opens, hours.customer_cutoff or interbank, interbank, hours.closes
+    offsets = [time_of_day(text) for text in texts]
+    offsets[0] -= timedelta(days=hours.opens_day_before)
+    begin, closed = _date(first), set(map(_date, holidays))
+    span = PERIOD_DAYS_MAX if last is None else (_date(last) - begin).days + 1
+    period = (begin + timedelta(days=each) for each in range(min(span, PERIOD_DAYS_MAX)))
+    dates = [day for day in period if day.weekday() not in weekend and day not in closed]
+    if not dates:
+        raise _refused(f"there is no business day from {begin} to {last or 'any later date'}")
+    if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
+        raise _refused(
+            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one on "
+            f"{dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
+        )
+    days = tuple(
+        BusinessDay(date_number(day), *(_instant_ms(day, offset, zone) for offset in offsets))
+        for day in dates[: bounds.CALENDAR_DAYS_MAX]
+    )
+    if fault := calendar_fault(days):
+        raise _refused(fault)
+    return days
+
+
+def zone_named(name: str) -> ZoneInfo:
+    """Return the time zone with this name or city, ignoring case, or raise `Refused`."""
+    wanted, names = name.strip().replace(" ", "_").casefold(), sorted(available_timezones())
+    found = [each for each in names if each.casefold() == wanted] or [
+        each for each in names if each.casefold().endswith(f"/{wanted}")
+    ]
+    # These abbreviations are fixed offsets, which would be an hour off for half of the year.
+    if len(found) != 1 or wanted in ("est", "mst"):
+        raise _refused(
+            f"{name!r} is not a known time zone; use an IANA name such as Europe/Berlin or "
+            "America/New_York"
+        )
+    return ZoneInfo(found[0])
+
+
+def _instant_ms(day: date, offset: timedelta, zone: ZoneInfo) -> int:
+    """Convert a wall-clock time, given as an offset from midnight, to Unix milliseconds."""
+    return round((datetime.combine(day, time(), zone) + offset).timestamp()) * 1_000
+
+
+def _date(value: date | str) -> date:
+    return date_in(value) if isinstance(value, str) else date(value.year, value.month, value.day)
+
+
+def _weekday(name: str) -> int:
+    start = name.strip().rstrip(".").casefold()
+    found = [number for number, each in enumerate(WEEKDAYS) if each.startswith(start)]
+    if len(found) != 1:
+        raise _refused(f"{name!r} is not a weekday such as Saturday or Sun")
+    return found[0]
+
+
+def _refused(detail: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, detail)

@@ -1,0 +1,129 @@
+"""A bank's payment queue and an asset's calendar, as decoded from proven state records."""
+
+from dataclasses import dataclass, field
+from decimal import Decimal
+
+from tallystick.network.proofs.business_calendar import (
+    CALENDAR_RECORD,
+    NO_CALENDAR,
+    CalendarRecord,
+    Phase,
+)
+from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.queue_records import QUEUE_RECORD
+from tallystick.network.proofs.state_records import ProvenRecord
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import Priority
+from tallystick.network.wire.transactions.queues import BusinessDay
+from tallystick.wallet.core.tx_builder import Terms
+
+
+@dataclass(frozen=True, slots=True)
+class QueuedPayment:
+    """One payment in a bank's queue. It reserves no funds, and the payee has not been paid.
+
+    Attributes:
+        payer: The paying settlement account.
+        id: The payment's idempotency key.
+        payee: The account to pay.
+        amount: The amount.
+        asset: The asset code.
+        priority: The current priority, which can differ from the one that was signed.
+        from_ms: The time at which it was queued, or its earliest time if that is later.
+        latest_ms: The time after which it expires. Both times are Unix milliseconds.
+    """
+
+    payer: AccountId
+    id: PaymentId
+    payee: AccountId
+    amount: Decimal
+    asset: str
+    priority: Priority
+    from_ms: int
+    latest_ms: int
+
+    __repr__ = readable
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentQueue:
+    """A bank's complete queue in one asset, as of one certified block.
+
+    Attributes:
+        bank: The bank's participant id.
+        asset: The asset code.
+        height: The height of the block.
+        time_ms: The time of the block, in Unix milliseconds.
+        payments: The payments, front first: urgent, then high, then normal.
+        total: The sum of their amounts.
+        proof: The verified state record, or the proof that the queue is empty.
+    """
+
+    bank: int
+    asset: str
+    height: int
+    time_ms: int
+    payments: tuple[QueuedPayment, ...]
+    total: Decimal
+    proof: ProvenRecord = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Calendar:
+    """An asset's business days, as of one certified block.
+
+    Attributes:
+        asset: The asset code.
+        height: The height of the block.
+        time_ms: The time of the block, in Unix milliseconds.
+        record: The ledger's record. It has no days if the asset has never had a calendar.
+        proof: The verified state record, or the proof that there is none.
+    """
+
+    asset: str
+    height: int
+    time_ms: int
+    record: CalendarRecord = field(repr=False)
+    proof: ProvenRecord = field(repr=False)
+
+    @property
+    def phase(self) -> Phase:
+        """The phase at `time_ms`. It is CONTINUOUS if no calendar is in force."""
+        return self.record.phase_at(self.time_ms)
+
+    @property
+    def today(self) -> BusinessDay | None:
+        """The business day that is open or opens next, or None if no calendar is in force."""
+        return self.record.day_at(self.time_ms)
+
+    @property
+    def days(self) -> tuple[BusinessDay, ...]:
+        """The business days that have not closed, in ascending order."""
+        return self.record.days[self.record.closed_by(self.time_ms) :]
+
+
+def queue_in(proof: ProvenRecord, bank: int, asset: str, terms: Terms) -> PaymentQueue:
+    """Decode a verified queue record."""
+    entries = () if proof.value is None else QUEUE_RECORD.decode(proof.value).entries
+    payments = tuple(
+        QueuedPayment(
+            payer=AccountId(each.debtor),
+            id=PaymentId(each.id),
+            payee=AccountId(each.creditor),
+            amount=Decimal(terms.text(each.amount_minor, asset)),
+            asset=asset,
+            priority=Priority(each.priority),
+            from_ms=each.from_ms,
+            latest_ms=each.settle_by_ms,
+        )
+        for each in entries
+    )
+    total = sum((each.amount for each in payments), Decimal(terms.text(0, asset)))
+    header = proof.block.header
+    return PaymentQueue(bank, asset, header.height, header.time_ms, payments, total, proof)
+
+
+def calendar_in(proof: ProvenRecord, asset: str) -> Calendar:
+    """Decode a verified calendar record."""
+    record = NO_CALENDAR if proof.value is None else CALENDAR_RECORD.decode(proof.value)
+    return Calendar(asset, proof.block.header.height, proof.block.header.time_ms, record, proof)

@@ -1,0 +1,149 @@
+"""Builds the transactions of protocol level 6: queue management, calendars and extensions.
+
+A queued payment itself is an instruction, which `instruction_builder` builds.
+"""
+
+from collections.abc import Sequence
+from typing import Final, Literal, TypeAlias
+
+from tallystick.network.proofs.business_calendar import (
+    CalendarRecord,
+    calendar_digest,
+    with_days,
+    with_extension,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import ExtendDay, ManageQueue, Priority, SetCalendar
+from tallystick.network.wire.transactions.queues import (
+    BusinessDay,
+    QueueAction,
+    calendar_fault,
+    date_of,
+    queues_fault,
+)
+from tallystick.wallet.core.instruction_builder import PendingKey
+from tallystick.wallet.core.tx_builder import Terms, envelope_of, validated
+from tallystick.wallet.errors import own_errors
+
+LEVEL: Final = 6
+"""The protocol level that introduces queues and the business day."""
+
+PriorityName: TypeAlias = Priority | Literal["normal", "high", "urgent"]
+
+
+@own_errors
+def priority_of(value: object) -> Priority:
+    """Convert a priority or its name, or raise `NotSent`.
+
+    Plain numbers are refused, because other systems number their priorities in the opposite order.
+    """
+    if isinstance(value, Priority):
+        return value
+    if isinstance(value, str) and value.strip().upper() in Priority.__members__:
+        return Priority[value.strip().upper()]
+    detail = f"the priority must be normal, high or urgent, not {value!r}"
+    raise Refused(RejectReason.BAD_FIELD, detail)
+
+
+@own_errors
+def manage_queue(
+    terms: Terms,
+    pending: PendingKey,
+    action: QueueAction,
+    *,
+    account: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+    priority: Priority = Priority.NORMAL,
+) -> ManageQueue:
+    """Build an unsigned transaction that changes a queued payment's priority or position."""
+    envelope = envelope_of(terms, account, id, now_ms, None)
+    named = pending.payer, pending.id, pending.digest
+    return validated(ManageQueue(*envelope, *named, int(action), int(priority)))
+
+
+@own_errors
+def set_calendar(
+    terms: Terms,
+    asset: str,
+    days: Sequence[BusinessDay],
+    current: CalendarRecord,
+    *,
+    account: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+) -> SetCalendar:
+    """Build an unsigned transaction that replaces the days of `current` that have not opened.
+
+    Raises `NotSent` if the days are impossible in themselves.
+    """
+    if len(days) > bounds.CALENDAR_DAYS_MAX:
+        detail = (
+            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, not "
+            f"{len(days)}; set a shorter period, and renew it before it runs out"
+        )
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    if fault := calendar_fault(days):
+        raise Refused(RejectReason.BAD_FIELD, fault)
+    envelope = envelope_of(terms, account, id, now_ms, None)
+    return validated(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
+
+
+def calendar_conflict(
+    current: CalendarRecord, days: tuple[BusinessDay, ...], now_ms: int
+) -> str | None:
+    """Return why the ledger would reject `days` with CALENDAR_CONFLICT, or None."""
+    if with_days(current, days, now_ms) is not None:
+        return None
+    if days[-1].close_ms <= now_ms:
+        return f"every day has already closed; the last is {date_of(days[-1].date)}"
+    latest = [day for day in current.days if day.open_ms <= now_ms][-1]
+    return (
+        f"business day {date_of(latest.date)} has already opened, so it can only be extended; "
+        "start the new calendar on a later date, after that day's close"
+    )
+
+
+@own_errors
+def extend_day(
+    terms: Terms,
+    asset: str,
+    current: CalendarRecord,
+    day: BusinessDay,
+    delays_ms: tuple[int, int],
+    *,
+    account: AccountId,
+    cosigner: AccountId,
+    id: PaymentId,  # noqa: A002
+    now_ms: int,
+) -> ExtendDay:
+    """Build an unsigned extension of `day`.
+
+    `delays_ms` postpones the customer cut-off, and the interbank cut-off with the close.
+    """
+    customer_ms, interbank_ms = delays_ms
+    if interbank_ms <= 0:
+        raise Refused(RejectReason.BAD_FIELD, "an extension must be a positive duration")
+    if cosigner == account:
+        raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
+    draft = ExtendDay(
+        *envelope_of(terms, account, id, now_ms, None),
+        asset=asset,
+        date=day.date,
+        customer_cutoff_ms=day.customer_cutoff_ms + customer_ms,
+        interbank_cutoff_ms=day.interbank_cutoff_ms + interbank_ms,
+        close_ms=day.close_ms + interbank_ms,
+        cosigner=cosigner,
+    )
+    if fault := queues_fault(draft):
+        raise Refused(RejectReason.BAD_FIELD, fault)
+    if with_extension(current, draft, now_ms) is None:
+        detail = (
+            f"business day {date_of(day.date)} must close before the next day's customer cut-off; "
+            "choose a shorter extension"
+        )
+        raise Refused(RejectReason.CALENDAR_CONFLICT, detail)
+    return validated(draft)
