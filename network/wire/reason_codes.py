@@ -9,10 +9,10 @@ Some messages appear in `tests/vectors/receipts.json`, and all are repeated in
 `js/src/reasons.js`.
 """
 
-from dataclasses import dataclass
-from enum import Enum
 from functools import cache
 from typing import Final
+
+from tallystick.network.wire.reason_fields import ReasonFields, outcome, refusal
 
 FIRST_BY_NUMBER: Final = 200
 """The first reason number that proof files store as a number instead of a name.
@@ -21,322 +21,305 @@ Every verifier accepts such reasons, including those that a later release adds.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class _Reason:
-    number: int
-    code: str
-    on_ledger: bool
-    retryable: bool
-    sentence: str
-
-
-def _refusal(number: int, code: str, sentence: str, retryable: bool = False) -> _Reason:
-    return _Reason(number, code, False, retryable, sentence)
-
-
-def _outcome(number: int, code: str, sentence: str) -> _Reason:
-    return _Reason(number, code, True, False, sentence)
-
-
-class RejectReason(Enum):
+class RejectReason(ReasonFields):
     """The reason why a request was refused or a transaction did not settle.
 
     Reason numbers below 100 mean that a request was refused before it reached a block. Reason
     numbers of 100 and above appear in receipts.
     """
 
-    MALFORMED = _refusal(
+    MALFORMED = refusal(
         1, "MALFORMED", "The data cannot be decoded in a format that this release supports."
     )
-    OVERSIZED = _refusal(2, "OVERSIZED", "The message exceeds its size limit.")
-    NON_CANONICAL = _refusal(3, "NON_CANONICAL", "The data is not in canonical encoding.")
-    WRONG_CHAIN = _refusal(4, "WRONG_CHAIN", "The transaction was signed for a different network.")
-    WRONG_LANE = _refusal(5, "WRONG_LANE", "The transaction was signed for a different lane.")
-    PAST_DEADLINE = _refusal(
+    OVERSIZED = refusal(2, "OVERSIZED", "The message exceeds its size limit.")
+    NON_CANONICAL = refusal(3, "NON_CANONICAL", "The data is not in canonical encoding.")
+    WRONG_CHAIN = refusal(4, "WRONG_CHAIN", "The transaction was signed for a different network.")
+    WRONG_LANE = refusal(5, "WRONG_LANE", "The transaction was signed for a different lane.")
+    PAST_DEADLINE = refusal(
         6,
         "PAST_DEADLINE",
         "The transaction's deadline (valid_until_ms) has passed, according to the ledger's time.",
     )
-    TOO_FAR_DEADLINE = _refusal(
+    TOO_FAR_DEADLINE = refusal(
         7,
         "TOO_FAR_DEADLINE",
         "The transaction's deadline (valid_until_ms) is further in the future than this "
         "network allows.",
     )
-    BAD_SIGNATURE = _refusal(
+    BAD_SIGNATURE = refusal(
         8, "BAD_SIGNATURE", "A signature is not valid for this transaction and public key."
     )
-    HIGH_S_SIGNATURE = _refusal(
+    HIGH_S_SIGNATURE = refusal(
         9,
         "HIGH_S_SIGNATURE",
         "A signature is in high-s form. Normalize it to low s, or sign again.",
     )
-    BAD_KEY = _refusal(10, "BAD_KEY", "A public key is not a valid compressed secp256k1 key.")
-    NO_SIGNATURE = _refusal(11, "NO_SIGNATURE", "The transaction is not signed.")
-    TOO_MANY_SIGNATURES = _refusal(
+    BAD_KEY = refusal(10, "BAD_KEY", "A public key is not a valid compressed secp256k1 key.")
+    NO_SIGNATURE = refusal(11, "NO_SIGNATURE", "The transaction is not signed.")
+    TOO_MANY_SIGNATURES = refusal(
         12, "TOO_MANY_SIGNATURES", "The transaction has too many signatures."
     )
-    UNSORTED_SIGNATURES = _refusal(
+    UNSORTED_SIGNATURES = refusal(
         13,
         "UNSORTED_SIGNATURES",
         "Signatures must be sorted by public key, with no duplicate keys.",
     )
-    UNKNOWN_SUITE = _refusal(
+    UNKNOWN_SUITE = refusal(
         14, "UNKNOWN_SUITE", "This network does not support the signature suite."
     )
-    BAD_FIELD = _refusal(15, "BAD_FIELD", "A field has an invalid value.")
-    BAD_CERTIFICATE = _refusal(
+    BAD_FIELD = refusal(15, "BAD_FIELD", "A field has an invalid value.")
+    BAD_CERTIFICATE = refusal(
         16, "BAD_CERTIFICATE", "The quorum certificate is invalid or has too few signatures."
     )
-    BAD_PROOF = _refusal(17, "BAD_PROOF", "The proof does not match the certified Merkle root.")
-    ALREADY_ORDERED = _refusal(
+    BAD_PROOF = refusal(17, "BAD_PROOF", "The proof does not match the certified Merkle root.")
+    ALREADY_ORDERED = refusal(
         18,
         "ALREADY_ORDERED",
         "The transaction has already been ordered. Its first receipt shows the outcome.",
     )
-    BLOCK_TOO_LARGE = _refusal(
+    BLOCK_TOO_LARGE = refusal(
         19, "BLOCK_TOO_LARGE", "The block exceeds the limit on transaction count or execution cost."
     )
-    OVERLOADED = _refusal(20, "OVERLOADED", "The node is overloaded.", retryable=True)
-    QUOTA_SPENT = _refusal(21, "QUOTA_SPENT", "The quota has been exceeded.", retryable=True)
-    NOT_READY = _refusal(
+    OVERLOADED = refusal(20, "OVERLOADED", "The node is overloaded.", retryable=True)
+    QUOTA_SPENT = refusal(21, "QUOTA_SPENT", "The quota has been exceeded.", retryable=True)
+    NOT_READY = refusal(
         22,
         "NOT_READY",
         "The node is not ready to accept requests.",
         retryable=True,
     )
-    UNAUTHENTICATED = _refusal(
+    UNAUTHENTICATED = refusal(
         30,
         "UNAUTHENTICATED",
         "Authentication failed. Provide a valid access token or client certificate.",
     )
-    FORBIDDEN = _refusal(31, "FORBIDDEN", "The caller does not have permission for this request.")
-    NOT_FOUND = _refusal(32, "NOT_FOUND", "The requested item was not found on the ledger.")
-    BAD_REQUEST = _refusal(33, "BAD_REQUEST", "The request does not match the API specification.")
-    FOREIGN_ACCOUNT = _refusal(
+    FORBIDDEN = refusal(31, "FORBIDDEN", "The caller does not have permission for this request.")
+    NOT_FOUND = refusal(32, "NOT_FOUND", "The requested item was not found on the ledger.")
+    BAD_REQUEST = refusal(33, "BAD_REQUEST", "The request does not match the API specification.")
+    FOREIGN_ACCOUNT = refusal(
         34, "FOREIGN_ACCOUNT", "The account does not belong to the caller's bank."
     )
 
-    NOT_CONFIRMED = _refusal(
+    NOT_CONFIRMED = refusal(
         35,
         "NOT_CONFIRMED",
         "The node could not confirm with a quorum in time that it is up to date, so nothing "
         "was read.",
         retryable=True,
     )
-    NOT_LEADER = _refusal(
+    NOT_LEADER = refusal(
         36, "NOT_LEADER", "This node is not the leader, so it cannot transfer leadership."
     )
-    BELOW_SNAPSHOT = _refusal(
+    BELOW_SNAPSHOT = refusal(
         37,
         "BELOW_SNAPSHOT",
         "This node does not store transactions from blocks this old, because it joined from a "
         "snapshot or archived them. Try another node.",
     )
 
-    NOT_AT_THIS_LEVEL = _refusal(
+    NOT_AT_THIS_LEVEL = refusal(
         38,
         "NOT_AT_THIS_LEVEL",
         "The network's protocol level does not support this transaction type yet. The "
         "governor can upgrade the network.",
     )
-    WRONG_LEVEL = _refusal(
+    WRONG_LEVEL = refusal(
         39,
         "WRONG_LEVEL",
         "An upgrade must go to the next protocol level, and this release must support that level.",
     )
-    OTHER_MEANING = _refusal(
+    OTHER_MEANING = refusal(
         40,
         "OTHER_MEANING",
         "The upgrade's definition of the protocol level does not match the definition in this "
         "release.",
     )
-    TOO_FEW_READY = _refusal(
+    TOO_FEW_READY = refusal(
         41,
         "TOO_FEW_READY",
         "Too few validators are ready for the upgrade, or a readiness statement is invalid or "
         "has expired.",
     )
-    RAISE_NOT_ALONE = _refusal(
+    RAISE_NOT_ALONE = refusal(
         42, "RAISE_NOT_ALONE", "A protocol upgrade must be the only transaction in its block."
     )
 
-    UNKNOWN_ACCOUNT = _outcome(100, "UNKNOWN_ACCOUNT", "The sending account does not exist.")
-    WRONG_KEYS = _outcome(
+    UNKNOWN_ACCOUNT = outcome(100, "UNKNOWN_ACCOUNT", "The sending account does not exist.")
+    WRONG_KEYS = outcome(
         101,
         "WRONG_KEYS",
         "The signatures are not by the account's keys, or not exactly its threshold.",
     )
-    ID_TAKEN = _outcome(
+    ID_TAKEN = outcome(
         102, "ID_TAKEN", "The account has already used this id for a different transaction."
     )
-    UNKNOWN_CREDITOR = _outcome(103, "UNKNOWN_CREDITOR", "The receiving account does not exist.")
-    UNKNOWN_ASSET = _outcome(104, "UNKNOWN_ASSET", "The asset does not exist.")
-    INSUFFICIENT_FUNDS = _outcome(
+    UNKNOWN_CREDITOR = outcome(103, "UNKNOWN_CREDITOR", "The receiving account does not exist.")
+    UNKNOWN_ASSET = outcome(104, "UNKNOWN_ASSET", "The asset does not exist.")
+    INSUFFICIENT_FUNDS = outcome(
         105, "INSUFFICIENT_FUNDS", "The balance does not cover the amount."
     )
-    NOT_ISSUER = _outcome(106, "NOT_ISSUER", "Only the asset's issuer can issue it.")
-    SUPPLY_CAP = _outcome(
+    NOT_ISSUER = outcome(106, "NOT_ISSUER", "Only the asset's issuer can issue it.")
+    SUPPLY_CAP = outcome(
         107, "SUPPLY_CAP", "Issuing this amount would exceed the asset's supply cap."
     )
-    NOT_PERMITTED = _outcome(
+    NOT_PERMITTED = outcome(
         108, "NOT_PERMITTED", "The account does not have permission for this transaction."
     )
-    SAME_ACCOUNT = _outcome(109, "SAME_ACCOUNT", "The payer and the payee are the same account.")
-    SETTLE_BY_PASSED = _outcome(
+    SAME_ACCOUNT = outcome(109, "SAME_ACCOUNT", "The payer and the payee are the same account.")
+    SETTLE_BY_PASSED = outcome(
         110, "SETTLE_BY_PASSED", "settle_by_ms had passed when the block was made."
     )
-    CAP_PER_PAYMENT = _outcome(
+    CAP_PER_PAYMENT = outcome(
         120, "CAP_PER_PAYMENT", "The amount exceeds the limit for a single payment (rule R01)."
     )
-    ROLLING_TOTAL = _outcome(
+    ROLLING_TOTAL = outcome(
         121,
         "ROLLING_TOTAL",
         "The payments of the last 24 hours and this one exceed the limit (rule R04).",
     )
-    MISSING_RULE = _outcome(
+    MISSING_RULE = outcome(
         122,
         "MISSING_RULE",
         "No AML limit is set for this asset and tier, so payments are not allowed.",
     )
-    UNKNOWN_MEMBER = _outcome(
+    UNKNOWN_MEMBER = outcome(
         130, "UNKNOWN_MEMBER", "The id does not belong to a validator in the current epoch."
     )
-    UNKNOWN_SPARE = _outcome(
+    UNKNOWN_SPARE = outcome(
         131, "UNKNOWN_SPARE", "The id is not an approved spare id of this participant."
     )
-    MEMBER_ID_USED = _outcome(
+    MEMBER_ID_USED = outcome(
         132,
         "MEMBER_ID_USED",
         "The id is already assigned to a current validator, a former validator or a spare. "
         "Ids cannot be reused.",
     )
-    MEMBER_KEY_USED = _outcome(
+    MEMBER_KEY_USED = outcome(
         133,
         "MEMBER_KEY_USED",
         "The vote key or TLS key belongs to a current or former validator. Keys cannot be reused.",
     )
-    MEMBER_COUNT = _outcome(
+    MEMBER_COUNT = outcome(
         134,
         "MEMBER_COUNT",
         "The change would leave an invalid number of validators. A network needs 1 to 64, and "
         "PBFT does not allow 2 or 3.",
     )
-    EPOCH_CLOSING = _outcome(
+    EPOCH_CLOSING = outcome(
         135,
         "EPOCH_CLOSING",
         "Another validator set change in this block ends the epoch. Sign and submit this "
         "change again for the next epoch.",
     )
-    UNKNOWN_PARTICIPANT = _outcome(
+    UNKNOWN_PARTICIPANT = outcome(
         136, "UNKNOWN_PARTICIPANT", "The participant does not exist on this ledger."
     )
-    TOO_MANY_SPARES = _outcome(
+    TOO_MANY_SPARES = outcome(
         137, "TOO_MANY_SPARES", "The change would exceed the limit on unused spare ids."
     )
-    TOO_MANY_EPOCHS = _outcome(
+    TOO_MANY_EPOCHS = outcome(
         139,
         "TOO_MANY_EPOCHS",
         "The network has reached the maximum number of validator set changes that a receipt "
         "can prove.",
     )
 
-    BAD_VOTE_KEY = _outcome(140, "BAD_VOTE_KEY", "A vote key is not a valid Ed25519 public key.")
-    BAD_CHECKPOINT_KEY = _outcome(
+    BAD_VOTE_KEY = outcome(140, "BAD_VOTE_KEY", "A vote key is not a valid Ed25519 public key.")
+    BAD_CHECKPOINT_KEY = outcome(
         141,
         "BAD_CHECKPOINT_KEY",
         "A checkpoint key is missing, belongs to another validator, or has an invalid proof "
         "of possession.",
     )
 
-    STALE = _outcome(
+    STALE = outcome(
         150,
         "STALE",
         "A value that this change replaces was modified after the change was prepared. "
         "Prepare the change again.",
     )
-    UNKNOWN_HOLDER = _outcome(
+    UNKNOWN_HOLDER = outcome(
         151, "UNKNOWN_HOLDER", "The account that would receive the role or tier does not exist."
     )
-    UNKNOWN_ROLE = _outcome(152, "UNKNOWN_ROLE", "The role does not exist on this ledger.")
-    UNKNOWN_RULE = _outcome(
+    UNKNOWN_ROLE = outcome(152, "UNKNOWN_ROLE", "The role does not exist on this ledger.")
+    UNKNOWN_RULE = outcome(
         153,
         "UNKNOWN_RULE",
         "This ledger does not support the AML rule, or the limit is not valid for it.",
     )
-    ASSET_EXISTS = _outcome(154, "ASSET_EXISTS", "The asset already exists.")
-    MISSING_LIMITS = _outcome(
+    ASSET_EXISTS = outcome(154, "ASSET_EXISTS", "The asset already exists.")
+    MISSING_LIMITS = outcome(
         155,
         "MISSING_LIMITS",
         "A new asset needs limits for rules R01 and R04 in at least one tier. Without them, "
         "every payment in it would be rejected.",
     )
-    TOO_MANY_ASSETS = _outcome(
+    TOO_MANY_ASSETS = outcome(
         156, "TOO_MANY_ASSETS", "The change would exceed the maximum of 64 assets."
     )
-    TOO_MANY_LIMITS = _outcome(
+    TOO_MANY_LIMITS = outcome(
         157, "TOO_MANY_LIMITS", "The change would exceed the maximum of 1,000 AML limits."
     )
-    GOVERNOR_ACTIVE = _outcome(
+    GOVERNOR_ACTIVE = outcome(
         158,
         "GOVERNOR_ACTIVE",
         "The successor cannot take over until the governor has been inactive for the "
         "configured period.",
     )
 
-    DENIED = _outcome(
+    DENIED = outcome(
         160,
         "DENIED",
         "The payer's bank denied the held payment. The reserved funds were returned to the payer.",
     )
-    CANCELLED = _outcome(
+    CANCELLED = outcome(
         161,
         "CANCELLED",
         "The payer cancelled the held payment. The reserved funds were returned to the payer.",
     )
-    NOT_WAITING = _outcome(
+    NOT_WAITING = outcome(
         162,
         "NOT_WAITING",
         "This bank has no such held payment. It may have been resolved, have expired, or have "
         "been held only in this same block.",
     )
-    KEYS_REPLACED = _outcome(
+    KEYS_REPLACED = outcome(
         163,
         "KEYS_REPLACED",
         "The payer's keys were replaced while the payment was held, so it is no longer "
         "authorized. The reserved funds were returned to the payer.",
     )
-    TOO_MANY_WAITING = _outcome(
+    TOO_MANY_WAITING = outcome(
         164, "TOO_MANY_WAITING", "The account already has the maximum of 1,000 held payments."
     )
-    NOBODY_DECIDED = _outcome(
+    NOBODY_DECIDED = outcome(
         165,
         "NOBODY_DECIDED",
         "Nobody let the payment go before its deadline; its money is free again.",
     )
-    OWN_PAYMENT = _outcome(
+    OWN_PAYMENT = outcome(
         166,
         "OWN_PAYMENT",
         "A payment cannot be released by the account or key that signed it. Another reviewer "
         "must release it.",
     )
-    SECOND_PERSON = _outcome(
+    SECOND_PERSON = outcome(
         167,
         "SECOND_PERSON",
         "This payment requires dual approval, and this account or key has already approved "
         "it. A second reviewer must release it.",
     )
-    NOT_APPROVED = _outcome(
+    NOT_APPROVED = outcome(
         168, "NOT_APPROVED", "The account is not the approved service for this type of attestation."
     )
 
-    A_PERSON_DECIDES = _outcome(
+    A_PERSON_DECIDES = outcome(
         169,
         "A_PERSON_DECIDES",
         "The payment is held for manual review by the payer's bank. Its funds are reserved in "
         "the meantime.",
     )
-    PAYMENT_DIFFERS = _outcome(
+    PAYMENT_DIFFERS = outcome(
         170,
         "PAYMENT_DIFFERS",
         "The payee, asset or amount in the decision does not match the held payment.",
@@ -344,188 +327,163 @@ class RejectReason(Enum):
 
     # Level 4 and later. Number 200 is never assigned: the published vectors use it as an example of
     # an unknown reason.
-    DECLINED = _outcome(
+    DECLINED = outcome(
         201, "DECLINED", "The payment was declined and no money moved. Contact the payer's bank."
     )
-    LIMIT_EXCEEDED = _outcome(
+    LIMIT_EXCEEDED = outcome(
         202, "LIMIT_EXCEEDED", "The payment exceeds a limit of the paying account or its owner."
     )
-    ENDORSEMENT_MISSING = _outcome(
+    ENDORSEMENT_MISSING = outcome(
         203,
         "ENDORSEMENT_MISSING",
         "This transaction requires a second person, with a different account and different keys, "
         "to endorse it first.",
     )
-    ALREADY_LINKED = _outcome(
+    ALREADY_LINKED = outcome(
         204,
         "ALREADY_LINKED",
         "The account already belongs to another customer, and cannot be moved.",
     )
-    TOO_MANY_ACCOUNTS = _outcome(
+    TOO_MANY_ACCOUNTS = outcome(
         205, "TOO_MANY_ACCOUNTS", "The customer would have more than the maximum of 32 accounts."
     )
-    NO_CUSTOMER = _outcome(206, "NO_CUSTOMER", "The account is not linked to a customer.")
-    NO_RESTRICTION = _outcome(
+    NO_CUSTOMER = outcome(206, "NO_CUSTOMER", "The account is not linked to a customer.")
+    NO_RESTRICTION = outcome(
         207,
         "NO_RESTRICTION",
         "The account has no restriction with this reference that the sender can lift or seize "
         "under.",
     )
-    TOO_MANY_RESTRICTIONS = _outcome(
+    TOO_MANY_RESTRICTIONS = outcome(
         208,
         "TOO_MANY_RESTRICTIONS",
         "The account or customer already has the maximum of 16 restrictions from this sender.",
     )
-    NOT_A_BLOCKED_ACCOUNT = _outcome(
+    NOT_A_BLOCKED_ACCOUNT = outcome(
         209,
         "NOT_A_BLOCKED_ACCOUNT",
         "A bank can seize money only into one of its own accounts whose debits are stopped.",
     )
-    UNDER_ORDER = _outcome(
+    UNDER_ORDER = outcome(
         210,
         "UNDER_ORDER",
         "The money is subject to an order of the freeze authority, which the bank cannot override.",
     )
-    AWAITING_CAPTURE = _outcome(
+    AWAITING_CAPTURE = outcome(
         220,
         "AWAITING_CAPTURE",
         "The payment is authorized. Its funds are reserved until it is captured, is voided or "
         "expires.",
     )
-    AWAITING_COUNTERPARTY = _outcome(
+    AWAITING_COUNTERPARTY = outcome(
         221,
         "AWAITING_COUNTERPARTY",
         "This side of the deal is committed. Its funds are reserved until the counterparty "
         "commits.",
     )
-    VOIDED = _outcome(
+    VOIDED = outcome(
         222,
         "VOIDED",
         "The authorization was voided. The reserved funds were returned to the payer.",
     )
-    AUTHORIZATION_EXPIRED = _outcome(
+    AUTHORIZATION_EXPIRED = outcome(
         223,
         "AUTHORIZATION_EXPIRED",
         "The authorization expired before it was captured, and can no longer be captured.",
     )
-    UNMATCHED = _outcome(
+    UNMATCHED = outcome(
         224,
         "UNMATCHED",
         "The counterparty did not commit before the deal's deadline. The reserved funds were "
         "returned.",
     )
-    NOT_PENDING = _outcome(
+    NOT_PENDING = outcome(
         225,
         "NOT_PENDING",
         "There is no such pending payment that this account can act on in this way.",
     )
-    ALREADY_CAPTURED = _outcome(
+    ALREADY_CAPTURED = outcome(
         226,
         "ALREADY_CAPTURED",
         "The authorization has already been captured. It can be captured only once.",
     )
-    CAPTURE_TOO_LARGE = _outcome(
+    CAPTURE_TOO_LARGE = outcome(
         227, "CAPTURE_TOO_LARGE", "The amount exceeds the authorized amount."
     )
-    NOT_CANCELLABLE = _outcome(
+    NOT_CANCELLABLE = outcome(
         228,
         "NOT_CANCELLABLE",
         "The payer cannot cancel an authorization. The payee or the payer's bank can void it.",
     )
-    TERMS_DIFFER = _outcome(
+    TERMS_DIFFER = outcome(
         229,
         "TERMS_DIFFER",
         "The counterparty committed to this deal with different legs or a different deadline.",
     )
-    ALREADY_COMMITTED = _outcome(
+    ALREADY_COMMITTED = outcome(
         230, "ALREADY_COMMITTED", "This account has already committed to this deal."
     )
-    DEAL_SETTLED = _outcome(231, "DEAL_SETTLED", "This deal has already settled.")
-    QUEUES_NOT_ENABLED = _outcome(
+    DEAL_SETTLED = outcome(231, "DEAL_SETTLED", "This deal has already settled.")
+    QUEUES_NOT_ENABLED = outcome(
         232,
         "QUEUES_NOT_ENABLED",
         "The network's protocol level does not support queued or timed payments yet.",
     )
-    REVOKED = _outcome(
+    REVOKED = outcome(
         240,
         "REVOKED",
         "The payer's bank removed the payment from its queue, or replaced the keys that signed it. "
         "No money moved.",
     )
-    NOT_FUNDED = _outcome(
+    NOT_FUNDED = outcome(
         241, "NOT_FUNDED", "The payment was still queued at its deadline. No money moved."
     )
-    QUEUE_FULL = _outcome(
+    QUEUE_FULL = outcome(
         242,
         "QUEUE_FULL",
         "The bank's queue for this asset is full (1,000 payments, from at most 4 accounts). Add "
         "funds or cancel queued payments, then pay again with a new id.",
     )
-    AFTER_CUSTOMER_CUTOFF = _outcome(
+    AFTER_CUSTOMER_CUTOFF = outcome(
         243,
         "AFTER_CUSTOMER_CUTOFF",
         "The customer cut-off of the business day has passed. Pay again on the next business day.",
     )
-    AFTER_INTERBANK_CUTOFF = _outcome(
+    AFTER_INTERBANK_CUTOFF = outcome(
         244,
         "AFTER_INTERBANK_CUTOFF",
         "The interbank cut-off of the business day has passed. Pay again on the next business day.",
     )
-    BUSINESS_DAY_CLOSED = _outcome(
+    BUSINESS_DAY_CLOSED = outcome(
         245,
         "BUSINESS_DAY_CLOSED",
         "No business day is open for this asset. Pay again after the opening, or give an earliest "
         "time within a business day.",
     )
-    UNSETTLED_AT_CLOSE = _outcome(
+    UNSETTLED_AT_CLOSE = outcome(
         246,
         "UNSETTLED_AT_CLOSE",
         "The payment was still queued when the business day closed. No money moved.",
     )
-    CALENDAR_CONFLICT = _outcome(
+    CALENDAR_CONFLICT = outcome(
         247,
         "CALENDAR_CONFLICT",
         "The change conflicts with the asset's calendar. A day that is open can only be extended, "
         "a day that has closed cannot be changed, and days cannot overlap.",
     )
-    AWAITING_EARLIEST_TIME = _outcome(
+    AWAITING_EARLIEST_TIME = outcome(
         248, "AWAITING_EARLIEST_TIME", "The payment is queued until its earliest settlement time."
     )
-    BEHIND_IN_QUEUE = _outcome(
+    BEHIND_IN_QUEUE = outcome(
         249,
         "BEHIND_IN_QUEUE",
         "The payment is queued behind an urgent or high-priority payment of the same account.",
     )
-    NOT_A_SETTLEMENT_ACCOUNT = _outcome(
+    NOT_A_SETTLEMENT_ACCOUNT = outcome(
         250,
         "NOT_A_SETTLEMENT_ACCOUNT",
         "Only a bank's root account or settlement account can send a payment with an earliest time.",
     )
-
-    @property
-    def number(self) -> int:
-        """The stable number that identifies this reason in a transaction's recorded outcome."""
-        return self.value.number
-
-    @property
-    def code(self) -> str:
-        """The stable code, such as "INSUFFICIENT_FUNDS"."""
-        return self.value.code
-
-    @property
-    def on_ledger(self) -> bool:
-        """Whether the reason results from execution and appears in a receipt."""
-        return self.value.on_ledger
-
-    @property
-    def retryable(self) -> bool:
-        """Whether the same request may succeed if it is sent again later."""
-        return self.value.retryable
-
-    @property
-    def sentence(self) -> str:
-        """A human-readable explanation of the reason."""
-        return self.value.sentence
 
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}
@@ -547,9 +505,4 @@ def _later(number: int) -> RejectReason:
 
     `enum.Flag` creates unnamed members in the same way. The cache holds at most 65,336 entries.
     """
-    later = object.__new__(RejectReason)
-    later._name_ = f"REASON_{number}"
-    later._value_ = _outcome(
-        number, later._name_, "This release does not know the reason; a newer one says it in words."
-    )
-    return later
+    return RejectReason.placeholder(number)

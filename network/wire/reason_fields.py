@@ -1,0 +1,65 @@
+"""The fields that each entry of `reason_codes.RejectReason` has."""
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Self
+
+
+@dataclass(frozen=True, slots=True)
+class _Reason:
+    number: int
+    code: str
+    on_ledger: bool
+    retryable: bool
+    sentence: str
+
+
+def refusal(number: int, code: str, sentence: str, retryable: bool = False) -> _Reason:
+    return _Reason(number, code, False, retryable, sentence)
+
+
+def outcome(number: int, code: str, sentence: str) -> _Reason:
+    return _Reason(number, code, True, False, sentence)
+
+
+class ReasonFields(Enum):
+    """The base of `RejectReason`, which exposes the fields of a member's value."""
+
+    _value_: _Reason
+
+    @property
+    def number(self) -> int:
+        """The stable number that identifies this reason in a transaction's recorded outcome."""
+        return self._value_.number
+
+    @property
+    def code(self) -> str:
+        """The stable code, such as "INSUFFICIENT_FUNDS"."""
+        return self._value_.code
+
+    @property
+    def on_ledger(self) -> bool:
+        """Whether the reason results from execution and appears in a receipt."""
+        return self._value_.on_ledger
+
+    @property
+    def retryable(self) -> bool:
+        """Whether the same request may succeed if it is sent again later."""
+        return self._value_.retryable
+
+    @property
+    def sentence(self) -> str:
+        """A human-readable explanation of the reason."""
+        return self._value_.sentence
+
+    @classmethod
+    def placeholder(cls, number: int) -> Self:
+        """Return a new unlisted member for a reason number that a later release defines."""
+        later = object.__new__(cls)
+        later._name_ = f"REASON_{number}"
+        later._value_ = outcome(
+            number,
+            later._name_,
+            "This release does not know the reason; a newer one says it in words.",
+        )
+        return later
