@@ -127,7 +127,9 @@ def run_proving(
         try:
             if account:
                 zone = zone_of(config.time_zone)
-                first, last = await Books(database, genesis).ask(past_heights, period, zone)
+                first, last = await Books(database, genesis).ask(
+                    past_heights, period, zone, account
+                )
                 await database.keep(add_proof_job, account, first, last)
             return await make_proofs(database, genesis, progress)
         finally:

@@ -23,6 +23,7 @@ from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.periods import period_of, time_of
+from tallystick.services.books.queries.statement_periods import statement_period
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Line
 from tallystick.services.books.visibility import Viewer
@@ -65,20 +66,31 @@ async def prove(
     return statement_of(account, records, receipts)
 
 
-def past_heights(look: ReadSnapshot, period: str, zone: ZoneInfo) -> tuple[int, int]:
+def past_heights(
+    look: ReadSnapshot, period: str, zone: ZoneInfo, account: bytes = b""
+) -> tuple[int, int]:
     """Return the first and last block heights needed to prove a completed year, month or day.
 
     The last block is the first one after the period, because only its timestamp proves that nothing
     is missing at the end. It is omitted if the network was stopped for longer than a statement can
     span. Raises `Refused(BAD_REQUEST)` if the period has not ended or has no blocks.
+
+    One statement proves all of `account`'s assets. If any has a business calendar, the range covers
+    each asset's business dates, and also the calendar days once those are over.
     """
-    found = period_of(look, period, zone)
-    if found.end_ms > look.as_of.time_ms:
+    days, found = period_of(look, period, zone), statement_period(look, account, period, zone)
+    if not found.has_ended:
         raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
-    if found.last_height < found.first_height:
+    first, last = min(found.first_height, days.first_height), found.last_height
+    are_days_over = days.end_ms <= look.as_of.time_ms
+    if are_days_over:
+        last = max(last, days.last_height)
+    if last < first:
         raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
-    pause_ms = time_of(look, found.last_height + 1) - time_of(look, found.last_height)
-    return found.first_height, found.last_height + (pause_ms <= PART_MS_MAX)
+    if not are_days_over or last > days.last_height:
+        return first, last  # the last block is already at or after the close
+    pause_ms = time_of(look, last + 1) - time_of(look, last)
+    return first, last + (pause_ms <= PART_MS_MAX)
 
 
 def has_proofs(look: ReadSnapshot, viewer: Viewer, account: bytes, first: int, last: int) -> bool:
@@ -105,8 +117,8 @@ def _receipts(
 
 
 def _belongs(line: Line) -> bool:
-    """Return whether a payment belongs in the statement: it moved the account's funds or was
-    held.
+    """Return whether a payment belongs in the statement: it moved the account's funds, became
+    pending or stopped being pending. These are the outcomes for which `postings_to` has a result.
     """
     return line.status in {Status.SETTLED, *INTERIM} or line.cause != Cause.TRANSACTION
 

@@ -22,6 +22,7 @@ from tallystick.services.books.api.payees import PAYEES_ROUTES
 from tallystick.services.books.api.payment_requests import REQUESTS_ROUTES
 from tallystick.services.books.api.pending import PENDING_ROUTES
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
+from tallystick.services.books.api.queues import QUEUE_ROUTES
 from tallystick.services.books.api.returns import RETURNS_ROUTES
 from tallystick.services.books.api.table_export import WORKBOOK
 from tallystick.services.books.api.user_data import USER_DATA_ROUTES
@@ -58,7 +59,13 @@ _FORMAT = (
     "json, csv, jsonl (JSON Lines) or xlsx (Excel). By default, the Accept header decides.",
 )
 _PERIOD = (
-    ("period", "A year, month or day in the network's time zone: 2026, 2026-12 or 2026-12-23."),
+    (
+        "period",
+        (
+            "A year, month or day: 2026, 2026-12 or 2026-12-23. Business dates for an asset with "
+            "a calendar, and otherwise days in the network's time zone."
+        ),
+    ),
     ("since", "Alternative to `period`: the start as a date, a time or Unix milliseconds."),
     ("until", "End of the period (exclusive), in the same formats as `since`."),
     ("first_height", "Alternative to `period`: the first block."),
@@ -342,6 +349,7 @@ ROUTES: tuple[Route, ...] = (
     *REQUESTS_ROUTES,
     *RETURNS_ROUTES,
     *PENDING_ROUTES,
+    *QUEUE_ROUTES,
     *CONTROL_ROUTES,
     *CASE_ROUTES,
     *ACCESS_LOG_ROUTES,
@@ -375,6 +383,7 @@ _QUERY: Final[Mapping[str, str]] = {
     "format": "^(json|csv|jsonl|xlsx)$",
     "decimal": "^(comma|point)$",
     "period": "^[0-9]{4}(-[0-9]{2}){0,2}$",
+    "date": "^[0-9]{4}-[0-9]{2}-[0-9]{2}$",
     "first_height": _NUMBER,
     "last_height": _NUMBER,
     "limit": "^[0-9]{1,3}$",

@@ -317,6 +317,9 @@ class Totals(Model):
     payments: int
     lowest_minor: Minor
     lowest_at: PlaceText | None
+    first_height: int | None = optional()
+    """With `last_height`, this asset's own blocks. Absent unless a business calendar applies."""
+    last_height: int | None = optional()
 
 
 class Statement(Model):

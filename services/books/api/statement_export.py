@@ -40,8 +40,13 @@ from tallystick.services.books.api.table_export import (
     stream_chunks,
     table_chunks,
 )
-from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.queries.statement_periods import (
+    StatementPeriod,
+    period_lines,
+    period_totals,
+    statement_period,
+)
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.spreadsheets.csv_writer import PLAIN
 from tallystick.services.books.view_models import Line, Page
@@ -80,9 +85,12 @@ async def send_statement(
     style = table_export.style_of(request) if for_people or "decimal" in query else PLAIN
 
     def begin(look: ReadSnapshot, viewer: Viewer) -> StatementHead:
-        first, last = heights_from(look, query, parts.zone)
-        totals = queries.statement(look, viewer, account, first, last, asset)
-        return StatementHead(account, first, last, totals, look.as_of)
+        blocks = StatementPeriod(*heights_from(look, query, parts.zone))
+        if "period" in query:
+            blocks = statement_period(look, account, query["period"], parts.zone, asset)
+        totals = period_totals(look, viewer, account, blocks, asset)
+        heights = blocks.first_height, blocks.last_height
+        return StatementHead(account, *heights, totals, look.as_of, blocks.by_asset)
 
     found = await ask(request, begin, viewer)
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KINDS[kind]})
@@ -120,31 +128,33 @@ async def _lines(
 ) -> AsyncIterator[Sequence[Line]]:
     """Yield the statement's entries in ledger order, one page at a time."""
     wanted: queries.PaymentQuery | None = queries.PaymentQuery(
-        after=Place(found.first_height, -1),
-        before=Place(found.last_height + 1, 0),
         newest_first=False,
         limit=queries.LIMIT_MAX,
         asset=asset,
     )
     while wanted is not None:
-        page = await books.ask(_history, viewer, found.account, wanted)
+        page = await books.ask(_history, viewer, found, wanted)
         yield page.lines
         wanted = wanted.next(page)
 
 
 def _history(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: queries.PaymentQuery
+    look: ReadSnapshot, viewer: Viewer, found: StatementHead, wanted: queries.PaymentQuery
 ) -> Page[Line]:
-    return queries.history(for_people(look), viewer, account, wanted)
+    return period_lines(for_people(look), viewer, found.account, found.period, wanted)
 
 
 async def _json(found: StatementHead, lines: Lines) -> AsyncIterator[str]:
+    totals = serializers.totals_of(found.totals)
+    for at, each in enumerate(totals if found.by_asset else ()):
+        first, last = found.period.heights_of(each.asset)
+        totals[at] = each.model_copy(update={"first_height": first, "last_height": last})
     head = schemas.Statement.model_construct(
         account=found.account.hex(),
         first_height=found.first_height,
         last_height=found.last_height,
         as_of=serializers.as_of(found.as_of),
-        totals=serializers.totals_of(found.totals),
+        totals=totals,
         lines=[],
     )
     text, comma = head.model_dump_json().removesuffix("]}"), ""

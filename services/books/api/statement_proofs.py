@@ -24,6 +24,7 @@ from tallystick.services.books.api.query_parameters import (
 from tallystick.services.books.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.queries.account_history import resolve_height
 from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.statement_periods import statement_period
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.statement_proofs import past_heights, prove
 from tallystick.services.books.view_models import AsOf
@@ -49,8 +50,12 @@ async def proven_statement(request: web.Request) -> web.Response:
 
     def begin(look: ReadSnapshot) -> tuple[int, int, AsOf]:
         first, last = heights_from(look, query, parts.zone)
-        if "period" in query and (last < first or last < look.as_of.height):
-            first, last = past_heights(look, query["period"], parts.zone)
+        if "period" in query:
+            require_readable_account(look, viewer, account)
+            dated = statement_period(look, account, query["period"], parts.zone)
+            first, last = dated.first_height, dated.last_height
+            if last < first or last < look.as_of.height:
+                first, last = past_heights(look, query["period"], parts.zone, account)
         return first, last, look.as_of
 
     first, last, as_of = await ask(request, begin)
@@ -62,12 +67,14 @@ async def proven_statement(request: web.Request) -> web.Response:
     return response
 
 
-def _heights(look: ReadSnapshot, query: Mapping[str, str], zone: ZoneInfo) -> tuple[int, int]:
+def _heights(
+    look: ReadSnapshot, account: bytes, query: Mapping[str, str], zone: ZoneInfo
+) -> tuple[int, int]:
     """Return the first and last height of a past period. Raise `Refused` if it has not ended or
     contains no block.
     """
     if "period" in query:
-        return past_heights(look, query["period"], zone)
+        return past_heights(look, query["period"], zone, account)
     first, last = heights_from(look, query, zone)
     if not 1 <= first <= resolve_height(look, last):
         raise Refused(
@@ -89,7 +96,7 @@ async def keep_proofs(request: web.Request) -> web.Response:
     database = parts.books.database
     made = None
     if PERIOD & query.keys():
-        heights = await ask(request, _heights, query, parts.zone)
+        heights = await ask(request, _heights, account, query, parts.zone)
         wish = await database.keep(add_proof_job, account, *heights)
         made = schemas.ProofsMade.model_construct(
             first_height=wish.first, last_height=wish.last, reached=wish.reached, why=wish.why

@@ -2,13 +2,15 @@
 closing balances.
 """
 
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.projection.decoded_transactions import REDEEM, SEIZE
+from tallystick.services.books.queries.business_dates import BusinessPeriod
+from tallystick.services.books.queries.statement_periods import StatementPeriod
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import AsOf, Line, Totals
 
@@ -68,6 +70,12 @@ class StatementHead:
     last_height: int
     totals: tuple[Totals, ...]
     as_of: AsOf
+    by_asset: Mapping[str, BusinessPeriod] = field(default_factory=dict)
+    """Each asset's own period, if any of them follows a business calendar."""
+
+    @property
+    def period(self) -> StatementPeriod:
+        return StatementPeriod(self.first_height, self.last_height, by_asset=self.by_asset)
 
 
 async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
@@ -87,12 +95,13 @@ async def workbook_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Seq
 def _balance(entry: str, found: StatementHead, totals: Totals) -> Row:
     opening, exponent = entry.startswith("opening"), totals.asset.exponent
     minor = totals.opening_minor if opening else totals.closing_minor
+    first_height, last_height = found.period.heights_of(totals.asset.code)
     return _row(
         entry=entry,
         account=found.account.hex(),
         asset=totals.asset.code,
         balance=Amount(minor, exponent),
-        height=found.first_height - 1 if opening else found.last_height,
+        height=first_height - 1 if opening else last_height,
     )
 
 
@@ -100,6 +109,8 @@ def _entry(line: Line) -> str:
     """Name what a line records. Legs and captures are payments, like any other."""
     if line.detail is None:
         return "payment"
+    if line.status is Status.QUEUED:
+        return "queued payment"
     return _ENTRIES.get(line.reason if line.status is Status.HELD else line.detail.kind, "payment")
 
 

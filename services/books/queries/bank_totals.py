@@ -26,6 +26,14 @@ BASELINE_DAYS: Final = 7
 """Number of preceding days that are averaged to get the baseline."""
 _DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
+_MISSED: Final = frozenset(
+    each.number
+    for each in (
+        RejectReason.SETTLE_BY_PASSED,
+        RejectReason.NOT_FUNDED,
+        RejectReason.UNSETTLED_AT_CLOSE,
+    )
+)
 
 
 def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
@@ -47,7 +55,6 @@ def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple
     for (asset, bank), quarters in days.items():
         settled = [row for row in quarters if row.reason == SETTLED]
         refused = [row for row in quarters if row.reason != SETTLED]
-        late = RejectReason.SETTLE_BY_PASSED.number
         found.append(
             Flow(
                 participant=bank,
@@ -60,7 +67,7 @@ def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple
                 liquidity_max_minor=_liquidity_max(settled),
                 timed=sum(row.timed for row in settled),
                 timed_minor=sum(row.timed_minor for row in settled),
-                missed=sum(row.payments for row in refused if row.reason == late),
+                missed=sum(row.payments for row in refused if row.reason in _MISSED),
             )
         )
     return tuple(sorted(found, key=lambda flow: (flow.asset.code, flow.participant)))

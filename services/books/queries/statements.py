@@ -4,9 +4,12 @@ The individual entries are paged separately by `history`.
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Final
 
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import first_position_in, last_position_in, place_at
@@ -18,7 +21,7 @@ from tallystick.services.books.queries.name_lookup import (
     assets,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import period_between
+from tallystick.services.books.queries.periods import Period, period_between
 from tallystick.services.books.queries.running_totals import (
     BalancePoint,
     lowest_balance,
@@ -101,21 +104,34 @@ def curve(
     The chart has the opening balance, at most `points` changes, and the closing or current balance.
     If there are more changes, each step shows the lowest balance in its interval.
     """
+    return period_curve(look, viewer, account, asset, period_between(look, from_ms, to_ms), points)
+
+
+def period_curve(
+    look: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    asset: str,
+    period: Period,
+    points: int = 200,
+) -> tuple[Point, ...]:
+    """Like `curve`, but for a period's blocks. A netting pass is one step."""
     number = require_readable_account(look, viewer, account)
+    from_ms, to_ms = period.begin_ms, period.end_ms
     if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
         raise Refused(
             RejectReason.BAD_REQUEST,
             f"A balance chart requires 1 to {POINTS_MAX} points and a start time before the "
             "end time.",
         )
-    code, period = asset_number(look, asset), period_between(look, from_ms, to_ms)
+    code = asset_number(look, asset)
     span = PositionSpan(
         first_position_in(period.first_height), last_position_in(period.last_height)
     )
     opening = running_totals_at(look, number, code, span.low - 1).balance_minor
     closing = running_totals_at(look, number, code, span.high).balance_minor
     end_ms = max(from_ms, min(to_ms, look.as_of.time_ms))
-    balances = sampled_balances(look, number, code, span)
+    balances = _outside_passes(look, sampled_balances(look, number, code, span))
     changes = [
         low
         for low, balance in zip(
@@ -126,9 +142,28 @@ def curve(
     steps = _steps(changes, from_ms, end_ms, points)
     return (
         Point(from_ms, opening),
-        *(Point(low.time_ms, low.balance_minor) for low in steps),
+        *(Point(min(low.time_ms, end_ms), low.balance_minor) for low in steps),
         Point(end_ms, closing),
     )
+
+
+def _outside_passes(look: ReadSnapshot, balances: list[BalancePoint]) -> list[BalancePoint]:
+    """Keep only the last balance of each netting pass. The account never had the earlier ones."""
+    followed = [
+        each.position
+        for each, after in pairwise(balances)
+        if place_at(each.position).height == place_at(after.position).height
+    ]
+    if not followed:
+        return balances
+    payments = look.tables.payments.c
+    netted = select(payments.position).where(
+        payments.position.in_(followed),
+        payments.cause == int(Cause.FUNDED),
+        payments.status == int(Status.SETTLED),
+    )
+    inner = set(look.connection.scalars(netted))
+    return [each for each in balances if each.position not in inner]
 
 
 def _steps(

@@ -8,12 +8,17 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.date_periods import days_of
 from tallystick.services.books import queries
 from tallystick.services.books.api.statement_export import send_statement
-from tallystick.services.books.queries import Period, period_of
 from tallystick.services.books.queries.name_lookup import parties, require_readable_account
+from tallystick.services.books.queries.statement_periods import (
+    StatementPeriod,
+    period_lines,
+    period_totals,
+    statement_period,
+)
 from tallystick.services.books.queries.turnover import Turnover, turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line, Page, Party, Totals
@@ -30,7 +35,7 @@ class Statement:
     """Data for the statement page: the totals per asset and one page of entries."""
 
     holder: Party
-    period: Period
+    blocks: StatementPeriod
     totals: tuple[Totals, ...]
     page: Page[Line]
     turnovers: Mapping[str, Turnover]
@@ -50,7 +55,13 @@ class Statement:
     @property
     def is_over(self) -> bool:
         """Whether the period has ended, so that no new block can fall within it."""
-        return self.page.as_of.time_ms >= self.period.end_ms
+        return self.blocks.has_ended
+
+    @property
+    def has_netted(self) -> bool:
+        """Whether several of the listed payments settled from queues in one block."""
+        heights = [each.place.height for each in self.page.lines if each.cause == Cause.FUNDED]
+        return len(set(heights)) < len(heights)
 
 
 async def history(visit: PageRequest) -> web.StreamResponse:
@@ -97,7 +108,7 @@ async def statement(visit: PageRequest) -> web.StreamResponse:
         begin=begin,
         end=end - timedelta(days=1),
         earlier=adjacent_period(text, -1),
-        later=adjacent_period(text, 1) if end <= today else None,
+        later=adjacent_period(text, 1) if end <= today or found.is_over else None,
         months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
         today=today,
         filters=filters,
@@ -108,22 +119,17 @@ def statement_of(
     look: ReadSnapshot, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
 ) -> Statement:
     """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
-    period = period_of(look, text, zone.info)
-    wanted = replace(
-        filters.wanted,
-        from_ms=period.begin_ms,
-        to_ms=period.end_ms,
-        status=Status.SETTLED,
-        newest_first=False,
-        limit=ROWS,
-    )
-    heights = period.first_height, period.last_height
-    totals = queries.statement(look, viewer, account, *heights)
+    blocks = statement_period(look, account, text, zone.info)
+    wanted = replace(filters.wanted, from_ms=None, to_ms=None, status=Status.SETTLED, limit=ROWS)
+    totals = period_totals(look, viewer, account, blocks)
     number = require_readable_account(look, viewer, account)
     holder = parties(look, [number])[number]
-    turnovers = {each.asset.code: turnover(look, number, each, *heights) for each in totals}
-    page = queries.history(look, viewer, account, wanted)
-    return Statement(holder, period, totals, page, turnovers)
+    turnovers = {
+        each.asset.code: turnover(look, number, each, *blocks.heights_of(each.asset.code))
+        for each in totals
+    }
+    page = period_lines(look, viewer, account, blocks, wanted)
+    return Statement(holder, blocks, totals, page, turnovers)
 
 
 def adjacent_period(text: str, way: int) -> str:

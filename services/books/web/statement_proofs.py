@@ -41,7 +41,8 @@ async def shown(visit: PageRequest) -> web.StreamResponse:
 def _proofs(
     look: ReadSnapshot, viewer: Viewer, account: bytes, period: str, visit: PageRequest
 ) -> tuple[AsOf, Proofs]:
-    first, last = past_heights(look, period, visit.pages.zone.info)
+    require_readable_account(look, viewer, account)
+    first, last = past_heights(look, period, visit.pages.zone.info, account)
     there = has_proofs(look, viewer, account, first, last)
     return look.as_of, Proofs(
         first, last, there, find_proof_job(look.connection, account, first, last)
@@ -57,7 +58,6 @@ async def request_proofs(visit: PageRequest) -> web.StreamResponse:
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
     _, proofs = await visit.ask(_proofs, account, period, visit)
-    await visit.ask(require_readable_account, account)
     database = visit.pages.books.database
     wish = await database.keep(add_proof_job, account, proofs.first, proofs.last)
     if wish.why:  # the user has seen the earlier failure, so retry

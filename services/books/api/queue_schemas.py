@@ -1,0 +1,148 @@
+"""Response models for queues, liquidity, gridlock and business calendars."""
+
+from typing import Literal, TypeAlias
+
+from tallystick.server.http.schemas import Hex
+from tallystick.services.books.api.schemas import AsOf, Minor, Model, Party, PlaceText
+
+PhaseName: TypeAlias = Literal[
+    "continuous", "open", "after_customer_cutoff", "after_interbank_cutoff", "closed"
+]
+
+
+class QueuedPayment(Model):
+    """A payment in a bank's queue. `Resolve` and `ManageQueue` name it by payer, id and digest."""
+
+    place: PlaceText
+    time_ms: int
+    digest: Hex
+    id: Hex
+    reference: str | None
+    payer: Party
+    payee: Party
+    amount_minor: Minor
+    priority: Literal["normal", "high", "urgent"]
+    earliest_ms: int | None
+    settle_by_ms: int
+    waiting_for: Literal["earliest_time", "restriction", "earlier_payment", "funds"]
+
+
+class PaymentQueue(Model):
+    """A bank's whole queue in one asset, front first."""
+
+    asset: str
+    exponent: int
+    payments: list[QueuedPayment]
+    as_of: AsOf
+
+
+class FundsNeeded(Model):
+    """The additional funds with which queued payments would settle, without and with netting."""
+
+    gross_minor: Minor
+    netted_minor: Minor
+
+
+class QueueSummary(Model):
+    """An account's queued payments. Timed payments are not due before their earliest time."""
+
+    due: int
+    due_minor: Minor
+    timed: int
+    timed_minor: Minor
+    blocked_minor: Minor
+    is_restricted: bool
+    """Whether a restriction stops the payments, whatever the account's funds."""
+    release_next: FundsNeeded
+    release_all: FundsNeeded
+
+
+class CurvePoint(Model):
+    """A step of the balance. A netting pass is one step."""
+
+    time_ms: int
+    balance_minor: Minor
+
+
+class AccountLiquidity(Model):
+    """A settlement account's position on a business date."""
+
+    account: Party
+    opening_minor: Minor
+    received_minor: Minor
+    paid_minor: Minor
+    balance_minor: Minor
+    lowest_minor: Minor
+    curve: list[CurvePoint]
+    queue: QueueSummary | None
+    """Null for a past date."""
+
+
+class Liquidity(Model):
+    """The positions of a bank's settlement accounts in one asset."""
+
+    asset: str
+    exponent: int
+    date: str
+    first_height: int
+    last_height: int
+    has_ended: bool
+    accounts: list[AccountLiquidity]
+    as_of: AsOf
+
+
+class Shortfall(Model):
+    """An account whose due payments netting cannot settle."""
+
+    account: Party
+    payments: int
+    outgoing_minor: Minor
+    incoming_minor: Minor
+    funds_minor: Minor
+    short_minor: Minor
+    """Outgoing less incoming less funds, or 0 if the account only waits for others."""
+    oldest_ms: int
+    is_restricted: bool
+
+
+class Gridlock(Model):
+    """The due payments in one asset that netting cannot settle."""
+
+    asset: str
+    exponent: int
+    payments: int
+    amount_minor: Minor
+    short_minor: Minor
+    settling: int
+    """The number of other queued payments, which netting can settle."""
+    settling_minor: Minor
+    accounts: list[Shortfall]
+
+
+class Gridlocks(Model):
+    """One item per asset that has due payments queued."""
+
+    assets: list[Gridlock]
+    as_of: AsOf
+
+
+class BusinessDay(Model):
+    """A business day, including any extension."""
+
+    date: str
+    open_ms: int
+    customer_cutoff_ms: int
+    interbank_cutoff_ms: int
+    close_ms: int
+
+
+class BusinessCalendar(Model):
+    """An asset's current business date and phase, and its business days in a period."""
+
+    asset: str
+    date: str
+    phase: PhaseName
+    until_ms: int | None
+    """The last planned close, after which the asset settles around the clock."""
+    days: list[BusinessDay]
+    as_of: AsOf
