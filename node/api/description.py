@@ -14,9 +14,11 @@ _PATH_PATTERNS = {
 }
 _QUERY_PATTERNS = {
     "name": (
-        "^((account|tier)/[0-9a-f]{40}|(asset|limits|bank-limits/[0-9]{1,9})/[A-Z][A-Z0-9]{2,11}"
-        "|(role|bank-role/[0-9]{1,9})/[a-z-]{1,24}|customer/[0-9]{1,9}/[0-9a-f]{64}"
-        "|appointed/[0-9]{1,9}|assets|rules|members|controls-from)$"
+        "^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}"
+        "|assets|rules|members|appointed/[0-9]{1,9}|controls-from"
+        "|limits/[A-Z][A-Z0-9]{2,11}|bank-limits/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11}"
+        "|bank-role/[0-9]{1,9}/[a-z-]{1,24}|customer/[0-9]{1,9}/[0-9a-f]{64}"
+        "|calendar/[A-Z][A-Z0-9]{2,11}|queue/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11})$"
     ),
     "digest": _PATH_PATTERNS["id"],
     "request": _PATH_PATTERNS["id"],
