@@ -11,7 +11,19 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from demos import audit, controls, dvp, fraud, holds, iso, ledger, services, settlement, upgrade
+from demos import (
+    audit,
+    compliance,
+    controls,
+    dvp,
+    fraud,
+    holds,
+    iso,
+    ledger,
+    services,
+    settlement,
+    upgrade,
+)
 from demos.display import DemoConsole
 from localnet.network import ScriptError
 
@@ -35,6 +47,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
     "controls": (
         "limit a customer across accounts, freeze them, enforce a court order",
         controls.play,
+    ),
+    "compliance": (
+        "monitor a month of payments, screen names, and work on the cases",
+        compliance.play,
     ),
     "dvp": (
         "settle a bond against cash while the leader crashes; run an intraday repo",

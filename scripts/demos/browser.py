@@ -31,9 +31,13 @@ class Browser:
 
     def page(self, path: str) -> str:
         """Return a page's HTML."""
+        return self.download(path).decode()
+
+    def download(self, path: str) -> bytes:
+        """Return a file's content."""
         with self._open(self._url + path) as answer:
-            page: str = answer.read().decode()
-        return page
+            content: bytes = answer.read()
+        return content
 
     def send(self, path: str, action: str, **fields: str) -> None:
         """Submit a form on the page at `path`."""

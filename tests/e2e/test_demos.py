@@ -21,7 +21,7 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         pytest.skip(why)
     if (name, engine) == ("upgrade", "raft"):
         pytest.skip("test_releases tells the same story under Raft")
-    if (name, engine) == ("fraud", "raft"):
+    if name in ("fraud", "compliance") and engine == "raft":
         pytest.skip("its past is certified as under PBFT")
     if (name, engine) == ("services", "pbft"):
         pytest.skip("tests/services/test_back_end.py plays it")
@@ -44,4 +44,7 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         return
     roots = json.loads(facts.read_text())["state_roots"]
     assert (len(roots), len(set(roots.values()))) == (5, 1)
+    if name == "compliance":
+        # Without the fraud service, only the payment under a screening row is held.
+        assert json.loads(facts.read_text())["without the service"] == "held, settled, settled"
     assert (folder / "pids").read_text() == ""
