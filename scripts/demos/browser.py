@@ -39,7 +39,7 @@ class Browser:
             content: bytes = answer.read()
         return content
 
-    def send(self, path: str, action: str, **fields: str) -> None:
+    def send(self, path: str, action: str, /, **fields: str) -> None:
         """Submit a form on the page at `path`."""
         mark = re.findall(r'name="mark" value="([^"]+)"', self.page(path))
         form = urllib.parse.urlencode(fields | {"mark": mark[0] if mark else ""})
