@@ -5,8 +5,11 @@ knowledge of the features that the fraud model uses. The data is model-labelled:
 wrote the scenarios, and each label records which scenario produced the payment. Rates and amounts
 are plausible assumptions, not measurements from a bank.
 
-Nothing may be trained or tuned on this data, with any seed or scale. That includes choosing
-features, hyperparameters and thresholds. Use it only to report a finished model's results.
+No fraud model may be trained or tuned on this data, with any seed or scale. That includes choosing
+its features, hyperparameters and thresholds. Use it only to report a finished model's results.
+
+It is not a blind test of the starter monitoring rules. Two of them, `fan-in` and `dormant-account`,
+were adjusted after a first run on this month, as docs/reference/benchmarks.md describes.
 
 The default town has about 2,000 accounts at four banks. Sixty days of history without fraud precede
 the 30-day test month, which has about 50,000 payments, 0.6 % of them fraudulent. Replay the history

@@ -170,7 +170,10 @@ def test_pending_lists_show_each_party_its_own(ask, made):
     assert [each.asked_minor for each in case.legs] == [700_00, 100_00]
     (finding,) = (each for each in case.payment.limit_findings if each.outcome)
     said = describe_limit_finding(finding, case.payment.asset)
-    assert said == "The amount sent is 800.00 USD; the bank's limit is 777.77 USD."
+    assert said == (
+        "Bank rule: the amount sent in one payment is 800.00 USD, against a threshold of "
+        "777.77 USD: needs review."
+    )
 
 
 def test_restrictions_match_the_ledger(ask, made):

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries import index_scan
 from tallystick.services.books.visibility import RULED
 from tallystick.services.books.web import blocked_payments
@@ -59,7 +60,10 @@ def test_a_supervisor_narrows_by_rule_and_by_the_payers_bank(
 
 
 def test_every_reason_of_a_rule_can_be_chosen() -> None:
-    assert blocked_payments.REASONS.keys() == RULED
+    assert blocked_payments.REASONS.keys() == RULED | {
+        RejectReason.DECLINED,
+        RejectReason.LIMIT_EXCEEDED,
+    }
 
 
 def test_the_form_and_the_other_days_keep_what_was_chosen(office: Office) -> None:

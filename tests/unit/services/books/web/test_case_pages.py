@@ -105,7 +105,10 @@ def test_nobody_else_sees_a_trace_of_the_case(stage, officer):
         for path in ("/", "/compliance", f"/accounts/{account}", f"/payments/{place}", "/cases/1"):
             shown = visitor.open(path).text
             assert not any(each in shown for each in (THRESHOLD, LISTED_NAME, "Fan-in", "Reported"))
-    assert "Holds and cases by bank" in Visitor(stage).signed_in(stage.supervisor).open("/").text
+    assert (
+        "Holds, restrictions and cases by bank"
+        in Visitor(stage).signed_in(stage.supervisor).open("/").text
+    )
 
 
 def test_the_access_log_records_sign_ins_views_and_decisions(stage, token, officer):

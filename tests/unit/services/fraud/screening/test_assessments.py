@@ -27,7 +27,7 @@ from tallystick.network.wire.transactions.controls import (
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.services.books.database import open_database
-from tallystick.services.books.store.screening_hits import confirm_hit, stopped_payments
+from tallystick.services.books.store.screening_hits import blocked_payments, confirm_hit
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
@@ -113,12 +113,10 @@ async def test_a_hit_blocks_the_amount_until_it_is_cleared_and_released(it):
     assert assessment.score is not None
     assessment, outcome = await it.submit(town.pays(it.payer, it.other, 50_00))
     assert (assessment.screening_hit, outcome.reason) == (False, RejectReason.DECLINED.number)
-    assert [step for _, step in await database.read(stopped_payments, ALDER)] == ["review"]
-    await database.keep(confirm_hit, ALDER, (await it.bank.alerts())[0][1].hit, 2)
-    assert [step for _, step in await database.read(stopped_payments, ALDER)] == ["seize"]
+    hit = (await it.bank.alerts())[0][1].hit
+    await database.keep(confirm_hit, ALDER, hit, 2)
     await it.bank.clear_latest()
-    ((blocked, step),) = await database.read(stopped_payments, ALDER)
-    assert step == "release"
+    (blocked,) = await database.read(blocked_payments, bytes.fromhex(hit))
     lift = {"reference": blocked.digest, "add": 0, "lift": int(RestrictionFlag.BLOCK_AMOUNT)}
     release = signed(
         town,
@@ -147,7 +145,8 @@ async def test_a_bank_can_release_a_hit_on_its_root_account(it):
     assert (await it.submit(town.pays(root, it.other, town.balance(root))))[
         1
     ].status == Status.REJECTED
-    ((blocked, _),) = await it.bank.database.read(stopped_payments, ALDER)
+    hit = (await it.bank.alerts())[0][1].hit
+    (blocked,) = await it.bank.database.read(blocked_payments, bytes.fromhex(hit))
     target = {
         "holder": root.account,
         "whole_customer": False,

@@ -70,7 +70,7 @@ def test_only_a_complete_and_current_list_replaces_the_one_in_force(screening):
     code, output = screening("status", "--history", "--json")
     status = json.loads(output)
     assert (code, len(status["lists"]), status["unnamed_accounts"]) == (1, 2, 1)
-    assert screening("payments") == (0, "No payment has had a hit.\n")
+    assert screening("payments") == (0, "No amount is blocked by a hit.\n")
     assert "not screening" in status["problem"]
     assert (screening("remove", "eu")[0], screening("remove", "eu")[0]) == (0, 1)
     assert "No list is in force" in screening("status")[1]
