@@ -20,6 +20,7 @@ from tallystick.cli.iso_gateway import run_iso, send_messages
 from tallystick.cli.iso_interbank import make_card, prove_message, trust_card
 from tallystick.cli.iso_report import report as report_account
 from tallystick.cli.ledger.commands import ledger_app
+from tallystick.cli.liquidity.commands import liquidity_app
 from tallystick.cli.node.commands import node_app, observer_app
 from tallystick.cli.node.diagnostics import list_evidence, why_stalled
 from tallystick.cli.node.encryption import rekey, seal
@@ -58,6 +59,7 @@ __all__ = [
     "fraud_app",
     "install_hub",
     "ledger_app",
+    "liquidity_app",
     "list_evidence",
     "make_card",
     "network_app",

@@ -23,6 +23,7 @@ from benches import (
     iso,
     iso20022,
     join,
+    liquidity,
     monitoring,
     payment_kinds,
     queues,
@@ -63,6 +64,10 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
     "queues": (
         "what empty and full queues add to other payments' cost, compared in one process",
         queues.main,
+    ),
+    "liquidity": (
+        "value settled, liquidity used and delay in a generated day, with and without netting",
+        liquidity.main,
     ),
     "requests": (
         "time to pay a payment request, compared with a plain payment",

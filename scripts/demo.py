@@ -22,6 +22,7 @@ from demos import (
     ledger,
     services,
     settlement,
+    settlement_day,
     upgrade,
 )
 from demos.display import DemoConsole
@@ -56,6 +57,10 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
         "settle a bond against cash while the leader crashes; run an intraday repo",
         dvp.play,
     ),
+    "settlement-day": (
+        "queue and net payments through a gridlock, a cut-off and the close",
+        settlement_day.play,
+    ),
     "iso": (
         "exchange ISO 20022 messages, crash a gateway, erase a customer",
         iso.play,
@@ -79,7 +84,7 @@ DEFAULT_DEMO = "settlement"
 def main() -> int:
     parser = argparse.ArgumentParser(
         description="Run a Tallystick demo on this machine.",
-        epilog="\n".join(f"  {name:12} {what}" for name, (what, _) in DEMOS.items()),
+        epilog="\n".join(f"  {name:15} {what}" for name, (what, _) in DEMOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
@@ -112,7 +117,7 @@ def main() -> int:
     stage = DemoConsole()
     if options.list:
         for name, (what, _) in DEMOS.items():
-            stage.console.print(f"{name:12} {what}")
+            stage.console.print(f"{name:15} {what}")
         return 0
     try:
         return DEMOS[options.name][1](stage, options)

@@ -89,6 +89,7 @@ def _mount_node() -> None:
     app.add_typer(operator_cli.cases_app, name="cases")
     app.add_typer(operator_cli.fraud_app, name="fraud")
     app.add_typer(operator_cli.ledger_app, name="ledger")
+    app.add_typer(operator_cli.liquidity_app, name="liquidity")
     app.add_typer(operator_cli.network_app, name="network")
     app.add_typer(operator_cli.node_app, name="node")
     app.add_typer(operator_cli.observer_app, name="observer")

@@ -1,0 +1,1 @@
+"""`tallystick liquidity`: simulates a day of payments offline, with and without netting."""

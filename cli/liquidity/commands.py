@@ -1,0 +1,117 @@
+"""The `tallystick liquidity simulate` command. It reads one file and needs no network."""
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tallystick.cli.output import error_text, fail, print_result
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+
+if TYPE_CHECKING:
+    from tallystick.cli.liquidity.payment_day import PaymentDay
+
+LEVELS_MAX = 21
+"""The most liquidity levels in one command. Each takes two runs of the day."""
+
+liquidity_app = typer.Typer(
+    no_args_is_help=True, help="Estimate the liquidity that a day of payments needs."
+)
+
+
+@liquidity_app.callback()
+def _liquidity() -> None:
+    """Do nothing. This callback makes Typer keep `simulate` as a subcommand."""
+
+
+@liquidity_app.command("simulate")
+def simulate_file(
+    file: Annotated[
+        Path, typer.Argument(help="CSV, xlsx or ods file: at most 100,000 rows and 200 banks.")
+    ],
+    bank: Annotated[str, typer.Option(help="Report only this bank's payments and liquidity.")] = "",
+    asset: Annotated[str, typer.Option(help="The currency, if the file has several.")] = "",
+    day: Annotated[str, typer.Option("--date", help="The date, if the file has several.")] = "",
+    sheet: Annotated[str, typer.Option(help="The worksheet, if several have payments.")] = "",
+    levels: Annotated[
+        str,
+        typer.Option(
+            help="Liquidity levels in percent, from the net outflow (0) to no delay (100)."
+        ),
+    ] = "0,10,25,50,100",
+    step: Annotated[int, typer.Option(min=1, max=600, help="Seconds between blocks.")] = 60,
+    chart: Annotated[
+        Path | None, typer.Option(help="Plot liquidity against delay to this SVG file.")
+    ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Play a payment file through the ledger's own code, with and without netting.
+
+    The file needs the columns time, amount, and either payer and payee, or counterparty with a
+    direction or signed amounts. The columns date, currency and priority are optional.
+    """
+    from tallystick.cli.liquidity import report
+    from tallystick.cli.liquidity.chart import chart_of
+    from tallystick.cli.liquidity.payment_day import read_day
+    from tallystick.cli.liquidity.simulation import simulate
+    from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
+    from tallystick.wallet.tabular.typed_times import date_in
+
+    percents = _levels(levels)
+    if chart is not None and chart.suffix.lower() != ".svg":
+        raise typer.BadParameter("--chart writes SVG; give a file name that ends in .svg")
+    try:
+        if chart is not None:
+            check_writable(chart)
+        with file.open("rb") as source:
+            found = read_day(
+                source.read(FILE_BYTES_MAX + 1), asset, date_in(day) if day else None, sheet
+            )
+        focus = _focus(found, bank)
+        with typer.progressbar(
+            simulate(found, percents, step, focus, os.cpu_count() or 1),
+            length=len(percents),
+            file=sys.stderr,
+            hidden=not sys.stderr.isatty(),
+        ) as running:
+            results = list(running)
+        summary = report.summary_of(found, focus)
+        if chart is not None:
+            write_output(chart, chart_of(found, results, summary).encode())
+    except Refused as refused:
+        fail(as_json, f"{file}: {refused.detail}")
+    except OSError as error:
+        fail(as_json, error_text(error))
+    printable = "".join(each if each.isprintable() else " " for each in summary)
+    document = report.document_of(found, results, focus)
+    print_result(as_json, document, printable, "", *report.table_lines(found, results))
+
+
+def _levels(text: str) -> list[int]:
+    words = text.replace("%", " ").replace(",", " ").split()
+    valid = {str(each) for each in range(101)}
+    if not 1 <= len(words) <= LEVELS_MAX or not valid.issuperset(words):
+        raise typer.BadParameter(f"--levels must be 1 to {LEVELS_MAX} whole numbers from 0 to 100")
+    return sorted(set(map(int, words)))
+
+
+def _focus(day: "PaymentDay", name: str) -> int | None:
+    """Return the bank to report on. For one bank's own file, that bank is the default."""
+    from tallystick.cli.liquidity.payment_day import OWN_BANK, bank_key
+
+    numbers = {bank_key(each): at for at, each in enumerate(day.banks)}
+    focus = numbers.get(bank_key(name) or OWN_BANK)
+    if name and focus is None:
+        detail = f"there is no bank {name!r}; the file has {', '.join(map(repr, day.banks[:10]))}"
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    if focus is not None and all(each.payer != focus for each in day.payments):
+        detail = (
+            f"{day.banks[focus]!r} has no outgoing payments; name it as a payer, or mark them with "
+            "a direction column or negative amounts"
+        )
+        raise Refused(RejectReason.BAD_FIELD, detail)
+    return focus

@@ -1,0 +1,74 @@
+"""Measure value settled, liquidity used and delay for a generated day, with and without netting.
+
+The day is seeded, so every figure except the run time is the same on every machine. Bank sizes
+follow Zipf's law, amounts are log-normal, and payments cluster in the morning and the afternoon.
+"""
+
+import argparse
+import csv
+import json
+import time
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from tallystick.cli.liquidity import report
+from tallystick.cli.liquidity.payment_day import BANKS_MAX, PAYMENTS_MAX, DayPayment, PaymentDay
+from tallystick.cli.liquidity.simulation import simulate
+from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.transactions import Priority
+
+HOUR_MS: Final = 3_600_000
+OPEN_HOUR, CUTOFF_HOUR = 7, 17
+PEAK_HOURS: Final = (9, 9, 15)
+MEDIAN_MINOR: Final = 50_000_00
+PRIORITY_WEIGHTS: Final = (95, 4, 1)
+
+
+def generated_day(payments: int, banks: int, seed: int) -> PaymentDay:
+    random, sizes, made = Random(seed), [1 / rank for rank in range(1, banks + 1)], []
+    while len(made) < payments:
+        payer, payee = random.choices(range(banks), sizes, k=2)
+        hour = random.triangular(OPEN_HOUR, CUTOFF_HOUR, random.choice(PEAK_HOURS))
+        amount_minor = 1 + int(MEDIAN_MINOR * random.lognormvariate(0, 2))
+        (priority,) = random.choices(range(len(Priority)), PRIORITY_WEIGHTS)
+        if payer != payee:
+            time_ms = int(hour * HOUR_MS) // 1_000 * 1_000
+            made.append(DayPayment(time_ms, payer, payee, amount_minor, priority))
+    return PaymentDay([f"bank-{each + 1}" for each in range(banks)], sorted(made), "USD")
+
+
+def write_day(day: PaymentDay, file: Path) -> None:
+    """Write the day in the format that `tallystick liquidity simulate` reads."""
+    with file.open("w", newline="") as out:
+        rows = csv.writer(out)
+        rows.writerow(("time", "payer", "payee", "amount", "currency", "priority"))
+        for time_ms, payer, payee, amount_minor, priority in day.payments:
+            clock = time.strftime("%H:%M:%S", time.gmtime(time_ms // 1_000))
+            money = format_amount(amount_minor, day.decimals), day.asset
+            rows.writerow(
+                (clock, day.banks[payer], day.banks[payee], *money, Priority(priority).name)
+            )
+
+
+def main(words: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="bench liquidity", description=__doc__.splitlines()[0])
+    parser.add_argument("--payments", type=int, default=10_000, help="number of payments")
+    parser.add_argument("--banks", type=int, default=20, help="number of banks")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the generated day")
+    parser.add_argument("--csv", type=Path, metavar="FILE", help="only write the day to FILE")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to FILE")
+    options = parser.parse_args(words)
+    if not (1 <= options.payments <= PAYMENTS_MAX and 2 <= options.banks <= BANKS_MAX):
+        parser.error(f"--payments must be 1 to {PAYMENTS_MAX}, and --banks 2 to {BANKS_MAX}")
+    day = generated_day(options.payments, options.banks, options.seed)
+    if options.csv:
+        write_day(day, options.csv)
+        return 0
+    began_s = time.process_time()
+    results = list(simulate(day))
+    print(report.summary_of(day, None), *report.table_lines(day, results), sep="\n")
+    print(f"{2 * len(results)} runs took {time.process_time() - began_s:.1f} s of CPU time.")
+    if options.json:
+        options.json.write_text(json.dumps(report.document_of(day, results, None), indent=1) + "\n")
+    return 0

@@ -1,0 +1,196 @@
+"""The `settlement-day` demo: four banks settle several times their money in one short business day,
+with a gridlock that netting resolves, a customer cut-off, a close, and matching statements.
+"""
+
+import argparse
+import asyncio
+import time
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from random import Random
+from typing import Any
+
+from demos.display import DemoConsole
+from demos.network import DemoSetup, run_demo
+from localnet.network import BOOKS, LocalNetwork
+from tallystick import BusinessDay, Interim, LocalSigner, Outcome, Settled, Wallet
+from tallystick.network.wire.transactions.queues import date_number
+
+CENTRAL_BANK = "central-bank"
+BANKS = A, B, C, D = "bank-a", "bank-b", "bank-c", "bank-d"
+OPENING = 100_000
+GRIDLOCK = ((A, B, 250_000), (B, C, 260_000), (C, D, 270_000), (D, A, 240_000))
+CYCLES = 8
+PHASES_S = (0, 18, 24, 25)
+"""The opening, the two cut-offs and the close, in seconds from the start of the day."""
+TIMEOUT_S = 120.0
+
+Facts = dict[str, Any]
+
+
+def play(stage: DemoConsole, options: argparse.Namespace) -> int:
+    """Run the settlement day demo. Return 0 if all checks passed."""
+    setting = DemoSetup("a business day with queues and netting", books=True, ready_s=150)
+    return run_demo(stage, options, setting, tell)
+
+
+def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
+    """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
+    story = SettlementDay(stage, network)
+    passed = asyncio.run(story.run())
+    roots = network.wait_same_state(name for name in network.running if name != BOOKS)
+    stage.good(f"all {len(roots)} nodes have the same state")
+    stage.table("The day", list(story.facts.items()))
+    return passed, story.facts | {"state_roots": roots}
+
+
+@dataclass
+class SettlementDay:
+    """The steps of the demo, and the state that they share."""
+
+    stage: DemoConsole
+    network: LocalNetwork
+    wallets: dict[str, Wallet] = field(default_factory=dict)
+    facts: Facts = field(default_factory=dict)
+    expected: dict[str, Decimal] = field(default_factory=dict)
+    """Each bank's balance according to its receipts."""
+    settled: Decimal = Decimal(0)
+    date: date = field(default_factory=lambda: datetime.now(UTC).date())
+
+    async def run(self) -> bool:
+        async with AsyncExitStack() as stack:
+            for name in (CENTRAL_BANK, *BANKS):
+                self.wallets[name] = await stack.enter_async_context(self.wallet(name))
+            for step in (self.open, self.gridlock, self.trade, self.close, self.reconcile):
+                if not await step():
+                    return False
+        return True
+
+    async def open(self) -> bool:
+        self.stage.chapter(
+            "Open the day", f"Each bank gets {OPENING:,} USD. The day lasts {PHASES_S[-1]} seconds."
+        )
+        issuer = self.wallets[CENTRAL_BANK]
+        accounts = [self.wallets[name].account for name in BANKS]
+        issued = await asyncio.gather(*(issuer.issue(it, str(OPENING), "USD") for it in accounts))
+        self.expected = dict.fromkeys(BANKS, Decimal(OPENING))
+        now_ms = round(time.time() * 1_000)
+        day = BusinessDay(date_number(self.date), *(now_ms + 1_000 * each for each in PHASES_S))
+        opened = await issuer.set_calendar(await issuer.plan_calendar("USD", [day]))
+        return self.stage.check(all((*issued, opened)), f"business day {self.date} is open")
+
+    async def gridlock(self) -> bool:
+        self.stage.chapter(
+            "Resolve a gridlock", "Each bank owes the next one more than twice its balance."
+        )
+        alone = await self.wallets[A].pay(self.wallets[B].account, str(GRIDLOCK[0][2]), "USD")
+        passed = self.stage.check(
+            code_of(alone) == "INSUFFICIENT_FUNDS", "as a plain payment, the first one is rejected"
+        )
+        sent = []
+        for payer, payee, amount in GRIDLOCK:
+            sent.append(await self.send(payer, payee, amount))
+            self.stage.quote(f"{payer} pays {payee} {amount:>9,} USD  {state_of(sent[-1])}")
+        ended = await asyncio.gather(*map(self.finish, GRIDLOCK, sent))
+        heights = {
+            each.height if isinstance(each, Settled) and each.was_queued else 0 for each in ended
+        }
+        self.facts["gridlock"] = f"netted in block {max(heights)}"
+        return passed and self.stage.check(
+            len(heights) == 1 and 0 not in heights,
+            f"netting settled all four in block {max(heights)}, each with its own receipt",
+        )
+
+    async def trade(self) -> bool:
+        self.stage.chapter(
+            "Settle the day's payments", "The banks send them without planning funds."
+        )
+        random, orders = Random(1), []
+        for _ in range(CYCLES):
+            ring, size = random.sample(BANKS, len(BANKS)), random.randrange(30_000, 140_000)
+            pairs = zip(ring, (*ring[1:], ring[0]), strict=True)
+            orders += [(*pair, size + random.randrange(5_000)) for pair in pairs]
+        random.shuffle(orders)
+        sent = await asyncio.gather(*(self.send(*each) for each in orders))
+        ended = await asyncio.gather(*map(self.finish, orders, sent))
+        waited = sum(isinstance(each, Settled) and each.was_queued for each in ended)
+        money = OPENING * len(BANKS)
+        self.facts["turnover"] = f"{self.settled / money:.1f} times the money"
+        return self.stage.check(
+            all(ended),
+            f"{len(orders)} more payments settled, {waited} of them from a queue: "
+            f"{self.settled:,.0f} USD in all, with {money:,} USD",
+        )
+
+    async def close(self) -> bool:
+        self.stage.chapter(
+            "Pass the cut-off and close", "Customer payments end before interbank ones."
+        )
+        unfunded = await self.send(C, A, 900_000)
+        while (await self.wallets[A].calendar("USD")).phase.value == "open":
+            await asyncio.sleep(0.25)
+        late, own = await asyncio.gather(self.send(A, B, 500, True), self.send(D, B, 700))
+        own = await self.finish((D, B, 700), own)
+        left = await self.finish((C, A, 900_000), unfunded)
+        self.facts |= {"after the cut-off": code_of(late), "left at the close": code_of(left)}
+        checks = {
+            "a customer payment is rejected after the cut-off": code_of(late)
+            == "AFTER_CUSTOMER_CUTOFF",
+            "an interbank payment still settles": bool(own),
+            "an unfunded payment is rejected at the close": code_of(left) == "UNSETTLED_AT_CLOSE",
+        }
+        results = [self.stage.check(holds, text) for text, holds in checks.items()]
+        return all(results)
+
+    async def reconcile(self) -> bool:
+        self.stage.chapter(
+            "Reconcile", f"Compare each bank's statement for {self.date} with the ledger."
+        )
+        matches = True
+        for name in BANKS:
+            wallet = self.wallets[name]
+            proven = (await wallet.balance(confirmed=True)).amounts["USD"]
+            (totals,) = (await wallet.statement(str(self.date), asset="USD")).totals
+            self.stage.quote(
+                f"{name}  paid {totals.went_out:>12,}  statement {totals.closing:>10,}  "
+                f"ledger {proven:>10,}"
+            )
+            matches &= totals.closing == proven == self.expected[name]
+        self.facts["statements"] = "match" if matches else "differ"
+        return self.stage.check(matches, "statements, receipts and proven balances agree")
+
+    # -- helpers --
+
+    def wallet(self, name: str) -> Wallet:
+        folder = self.network.folder / "wallets"
+        password = (folder / f"{name}.password").read_text()
+        signer = LocalSigner.from_keystore(folder / f"{name}.keystore.json", password)
+        return Wallet(self.network.folder, signer, token=self.network.token(name))
+
+    async def send(
+        self, payer: str, payee: str, amount: int, for_customer: bool = False
+    ) -> Outcome:
+        return await self.wallets[payer].queue_payment(
+            self.wallets[payee].account, str(amount), "USD", for_customer=for_customer
+        )
+
+    async def finish(self, order: tuple[str, str, int], outcome: Outcome) -> Outcome:
+        """Wait for a payment's final outcome, and book it if it settled."""
+        payer, payee, _ = order
+        if isinstance(outcome, Interim):
+            outcome = await self.wallets[payer].wait_for_outcome(outcome, timeout_s=TIMEOUT_S)
+        if isinstance(outcome, Settled):
+            self.expected[payer] -= outcome.amount
+            self.expected[payee] += outcome.amount
+            self.settled += outcome.amount
+        return outcome
+
+
+def code_of(outcome: Outcome) -> str:
+    return getattr(getattr(outcome, "reason", None), "code", "")
+
+
+def state_of(outcome: Outcome) -> str:
+    return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()
