@@ -52,6 +52,7 @@ nav:
       - concepts/overview.md
       - concepts/accounts-and-assets.md
       - concepts/payment-lifecycle.md
+      - concepts/queues-and-netting.md
       - concepts/idempotency.md
       - concepts/finality-and-receipts.md
       - concepts/consensus.md
@@ -64,6 +65,7 @@ nav:
       - guides/send-payments.md
       - guides/authorize-and-split.md
       - guides/delivery-versus-payment.md
+      - guides/manage-liquidity.md
       - guides/test-your-app.md
       - guides/payment-files.md
       - guides/payees.md
