@@ -188,6 +188,10 @@ BOOKS_API = {
         "GET /v1/restrictions",
         "GET /v1/restrictions/changes",
     ),
+    # The request names no asset.
+    **rows(allow(INSTITUTIONS, 400), "GET /v1/queue", "GET /v1/liquidity"),
+    "GET /v1/calendar": allow(READERS, 400),
+    "GET /v1/gridlock": allow(SUPERVISORS),
     "POST /v1/limits/replay": allow(INSTITUTIONS, 400),
     "GET /v1/accounts/{account}/customer": allow(OWN_BANK | SUPERVISORS),
     # The account did not receive the payment at this position.
@@ -301,6 +305,10 @@ PAGES = {
     "GET /accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),
     "POST /accounts/{account}/controls": allow(OWN_BANK_PAYS, 400),
     "POST /compliance/send": allow(OWN_BANK_PAYS | {"other bank"}, 400),
+    "GET /queue": allow(INSTITUTIONS),
+    **rows(allow(AUTHENTICATED, 404), "GET /queue/{digest}", "GET /queue/{digest}/send"),
+    "POST /queue/{digest}": allow(OWN_BANK_PAYS | {"other bank"}, 404),
+    "POST /queue/{digest}/send": allow(OWN_BANK_PAYS | {"other bank"}, 400),
     "GET /access-log": allow(OFFICERS | JUDGES),
     "POST /pay/request": allow(SUBMITTERS),
     "GET /sign-in": allow(EVERYONE) | allow(AUTHENTICATED, 303),

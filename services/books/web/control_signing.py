@@ -1,6 +1,7 @@
-"""Signs restrictions, endorsements and seizures with a browser wallet, and submits them.
+"""Signs restrictions, endorsements, seizures and queue actions in the browser, and submits them.
 
-`account_controls` and `blocked_amounts` build the transactions. The ledger enforces who may sign.
+`account_controls`, `blocked_amounts` and `queue_actions` build the transactions. The ledger
+enforces who may sign.
 """
 
 import re
@@ -16,7 +17,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Attest, Restrict, Seize
+from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.store.access_log import AccessAction
@@ -30,10 +31,12 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import WalletError
 
-Control: TypeAlias = Restrict | Attest | Seize
+Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
 
 VALID_MS: Final = 600_000
-_BACK: Final = re.compile(r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked")
+_BACK: Final = re.compile(
+    r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked|/queue/[0-9a-f]{64}"
+)
 _UNKNOWN: Final = "The transaction may still take effect. Go back and check before you sign again."
 
 log = structlog.get_logger("tallystick.books.pages")
@@ -63,7 +66,7 @@ async def read_bank_form(visit: PageRequest) -> dict[str, str]:
     """Return a submitted form's fields. Raise `Refused` unless the user can sign for a bank."""
     form = await read_submit_form(visit)
     if not can_sign(visit):
-        raise Refused(RejectReason.FORBIDDEN, "Only a bank's reviewers can change controls.")
+        raise Refused(RejectReason.FORBIDDEN, "Only a bank's own staff can sign this transaction.")
     return form
 
 
@@ -71,7 +74,7 @@ def sign_page(
     visit: PageRequest, draft: Control, title: str, facts: Sequence[tuple[str, str]], back: str
 ) -> web.Response:
     """Render the page on which the user checks and signs `draft`, and then returns to `back`."""
-    domain = _domain(visit)
+    domain, is_queue = _domain(visit), isinstance(draft, ManageQueue | Resolve)
     return visit.page(
         "control_sign.html",
         heading=title,
@@ -79,6 +82,8 @@ def sign_page(
         back=back,
         fault="",
         draft=draft,
+        target=f"{back}/send" if is_queue else "/compliance/send",
+        command="tallystick queue" if is_queue else "tallystick controls",
         transaction=encode(draft).hex(),
         typed=json.encode(json_safe_typed_data(typed_data(domain, draft))).decode(),
         chain=hex(domain.chain),

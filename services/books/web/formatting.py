@@ -91,6 +91,9 @@ KINDS: Final[Mapping[int, str]] = {
     15: "Accounts linked to a customer",
     16: "Restriction changed",
     17: "Seizure",
+    21: "Queue reordered",
+    22: "Business calendar set",
+    23: "Business day extended",
 }
 """Display name of each transaction type."""
 

@@ -33,6 +33,8 @@ from tallystick.services.books.web import (
     payment_form,
     payment_requests,
     payments,
+    queue_actions,
+    queue_page,
     search,
     statement_proofs,
     supervision,
@@ -74,6 +76,9 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/case-exports/{table}", cases.spreadsheet),
     ("/access-log", access_log.listed),
     ("/waiting/{digest}", hold_review.show_case),
+    ("/queue", queue_page.overview),
+    ("/queue/{digest}", queue_actions.show),
+    ("/queue/{digest}/send", queue_actions.show),  # after the session expired during a POST
     ("/rules", limits_and_roles.in_force),
     ("/rules/limits", control_lists.limits),
     ("/rules/file", downloads.changes_file),
@@ -103,6 +108,8 @@ _CONTROL_FORMS: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/accounts/{account}/controls", account_controls.prepare),
     ("/cases/{number}/blocked", blocked_amounts.act),
     ("/compliance/send", control_signing.send),
+    ("/queue/{digest}", queue_actions.prepare),
+    ("/queue/{digest}/send", control_signing.send),
 )
 
 

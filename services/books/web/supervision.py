@@ -16,6 +16,7 @@ from tallystick.services.books.queries import (
     supplies,
     throughput,
 )
+from tallystick.services.books.queries.liquidity import Gridlock, gridlocks
 from tallystick.services.books.queries.review_statistics import (
     WINDOW_DAYS,
     BankReviews,
@@ -59,6 +60,8 @@ class Supervision:
     """Each bank's total balance, by bank and asset."""
     supplies: tuple[Supply, ...]
     reviews: tuple[BankReviews, ...]
+    gridlocks: tuple[Gridlock, ...] = ()
+    """Empty for a past day."""
 
     @property
     def up(self) -> int | None:
@@ -104,6 +107,7 @@ def supervision(
         positions={(each.participant, each.asset.code): each for each in held},
         supplies=supplies(look, viewer, day.from_ms),
         reviews=review_statistics(look, viewer, min(now_ms, day.to_ms - 1)),
+        gridlocks=gridlocks(look, viewer) if now_ms < day.to_ms else (),
     )
 
 

@@ -42,6 +42,7 @@ from tallystick.services.books.view_models import (
 )
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
+from tallystick.services.books.web.queue_page import QueueTotal, queue_totals
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.resubmissions import find_resubmission
 
@@ -102,6 +103,8 @@ class Treasury:
     """Time range of the chart: the hours with activity."""
     lines: tuple[Line, ...]
     rejected: tuple[RejectionGroup, ...]
+    queues: tuple[QueueTotal, ...] = ()
+    """The bank's current queues; empty for a customer account."""
 
 
 async def overview(visit: PageRequest) -> web.StreamResponse:
@@ -179,6 +182,7 @@ def treasury(look: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, da
         hours=active_hours((each.time_ms for each in points[1:-1]), day),
         lines=history(look, viewer, account_, PaymentQuery(limit=LINES)).lines,
         rejected=_rejected(look, viewer, account_, day.from_ms - DAY_MS),
+        queues=queue_totals(look, viewer, party.participant) if is_banks_own else (),
     )
 
 

@@ -1,0 +1,136 @@
+"""A treasurer reads the queue on its page and in the API, and signs its actions in the browser."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from html import unescape
+from typing import Any
+
+import pytest
+from eth_account import Account
+from eth_account.messages import encode_typed_data
+from msgspec import json
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.api import queue_schemas, schemas
+from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.errors import OutcomeUnknown
+from tests.books.ledgers import ALDER, BIRCH
+from tests.books.queues import MILLION, QueueTown, new_queue_town
+from tests.books.visitor import PagesStage, Visitor
+from tests.sim.crypto import spend_key
+
+
+@dataclass
+class Nodes:
+    """Fake nodes that order a transaction on the real ledger, but lose the response."""
+
+    made: QueueTown
+    statuses: list[int] = field(default_factory=list)
+
+    async def reviewers(self, bank: int, token: str) -> list[bytes]:
+        return []
+
+    async def send(self, signed: Signed, token: str) -> Any:
+        self.statuses.append(self.made.town.seal(signed.raw)[0].status)
+        raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Nodes:
+    return Nodes(new_queue_town())
+
+
+@pytest.fixture(scope="module")
+def stage(nodes: Nodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesStage]:
+    with PagesStage(tmp_path_factory.mktemp("queues"), nodes.made.town, "UTC", nodes) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def treasurer(stage: PagesStage) -> Visitor:
+    return Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
+
+
+def test_the_treasurer_sees_the_day_the_position_and_the_funds_needed(treasurer):
+    (link,) = treasurer.open("/").links(f"/queue?bank={ALDER}&asset=")
+    text = treasurer.open(link).text
+    assert "5 payments queued, 118,000,000.00 USD" in text
+    assert "Open for all payments Opening 07:00 Customer cut-off 16:00" in text
+    assert "Projected position −113,000,000.00" in text
+    assert "All 4 due payments 110,000,000.00 60,000,000.00" in text
+    assert "EUR settles around the clock" in treasurer.open("/queue?asset=eur").text
+    assert "Unknown asset" in treasurer.open("/queue?asset=XYZ").text
+
+
+def test_the_supervisor_sees_gridlock_and_another_bank_sees_nothing(stage, nodes):
+    supervisor = Visitor(stage).signed_in(stage.supervisor)
+    page = supervisor.open("/")
+    assert "Netting cannot settle 6 payments of 255,000,000.00 USD" in page.text
+    assert "Manage" not in supervisor.open(page.links("/queue")[0]).text
+    payee = Visitor(stage).signed_in(stage.token("read:own submit", BIRCH))
+    assert payee.open(f"/queue?bank={ALDER}").status == 403
+    for name in ("first", "wrong"):
+        path = f"/queue/{nodes.made.digest(nodes.made.payments[name]).hex()}"
+        assert (payee.open(path).status, payee.send(path, action="cancel").status) == (404, 404)
+
+
+def test_the_api_matches_its_schemas(stage, nodes):
+    def get(model, path, token=stage.bank(nodes.made.alder)):  # noqa: B008  # a constant
+        return model.model_validate_json(stage.get(path, token).body)
+
+    queue = get(queue_schemas.PaymentQueue, "/v1/queue?asset=usd")
+    assert [each.priority for each in queue.payments] == ["urgent", "high", *["normal"] * 3]
+    (today,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD").accounts
+    assert today.queue.release_all.netted_minor == str(60 * MILLION)
+    (monday,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD&date=2026-01-05").accounts
+    assert (monday.balance_minor, monday.queue) == (str(4 * MILLION), None)
+    (gridlock,) = get(queue_schemas.Gridlocks, "/v1/gridlock", stage.supervisor).assets
+    assert gridlock.short_minor == str(78 * MILLION)
+    calendar = get(queue_schemas.BusinessCalendar, "/v1/calendar?asset=USD")
+    assert (calendar.date, calendar.phase, len(calendar.days)) == ("2026-01-07", "open", 2)
+    for wrong in ("asset=USD", f"asset=USD&bank={ALDER}&date=2027-01-01", "bank=2&date=monday"):
+        assert stage.get(f"/v1/liquidity?{wrong}", stage.supervisor).status == 400
+
+
+def test_statements_follow_business_dates(stage, nodes, treasurer):
+    made = nodes.made
+    path = f"/accounts/{made.alder.account.hex()}/statement?period=2026-01-05"
+    found = schemas.Statement.model_validate_json(stage.get(f"/v1{path}", stage.supervisor).body)
+    assert {each.asset: each.last_height for each in found.totals} == {
+        "EUR": made.places["evening"].height,
+        "USD": made.places["closed_out"].height,
+    }
+    places = {each.place for each in found.lines}
+    assert [str(made.places[name]) in places for name in ("evening", "evening_eur")] == [
+        False,
+        True,
+    ]
+    rows = stage.get(f"/v1{path}&format=csv&asset=USD", stage.supervisor).body.decode().splitlines()
+    assert ",USD,,4000000.00," in rows[-1]
+    assert "to 5 Jan 2026, 19:00:00" in treasurer.open(path).text
+
+
+def test_each_action_is_signed_in_the_browser_and_accepted_by_the_ledger(stage, nodes, treasurer):
+    made = nodes.made
+    path = f"/queue/{made.digest(made.payments['first']).hex()}"
+    for action, number in (
+        ("front", 3),
+        ("urgent", 2),
+        ("high", 3),
+        ("normal", 5),
+        ("end", 5),
+        ("cancel", 0),
+    ):
+        page = treasurer.send(path, account=made.alder.account.hex(), action=action)
+        typed = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
+        key = Account.from_key(spend_key(ALDER).secret)
+        signature = key.sign_message(encode_typed_data(full_message=typed)).signature
+        hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
+        assert f'action="{path}/send"' in page.html
+        sent = treasurer.post(f"{path}/send", hidden | {"signature": f"0x{bytes(signature).hex()}"})
+        assert (sent.status, nodes.statuses.pop()) == (202, Status.SETTLED)
+        stage.take()
+        assert not number or f"is number {number} in the queue" in treasurer.open(path).text
+    outcome = treasurer.open(treasurer.open(path).headers["location"])
+    assert "REVOKED" in outcome.text
