@@ -90,16 +90,15 @@ def read_day(
         raise _refused(f"the file has more than {PAYMENTS_MAX:,} rows; export one day at a time")
     reader = _RowReader(table, header, places)
     rows = [row for row in rows if reader.is_payment(row)]
-    assets = sorted({reader.cell(row, "asset").upper() for row in rows} - {""})
+    assets = sorted({bank_key(reader.cell(row, "asset")).upper() for row in rows} - {""})
     if not asset and len(assets) > 1:
         raise _refused(f"the file has several assets ({', '.join(assets[:10])}); pass --asset")
     asset = asset.strip().upper() or "".join(assets)
-    rows = [row for row in rows if reader.cell(row, "asset").upper() in ("", asset)]
+    rows = [row for row in rows if bank_key(reader.cell(row, "asset")).upper() in ("", asset)]
     payments = sorted(reader.payments(rows, asset, day), key=lambda each: each.time_ms)
     if not payments:
-        raise _refused(
-            " ".join(filter(None, ("the file has no", asset, "payments", day and f"on {day}")))
-        )
+        which = f"{asset} payments".strip() + (f" on {day}" if day else "")
+        raise _refused(f"the file has no {which}")
     if payments[-1].time_ms - payments[0].time_ms > DAY_MS:
         raise _refused("the payments span more than 24 hours; choose one day with --date")
     if sum(each.amount_minor for each in payments) > TOTAL_MINOR_MAX:

@@ -26,7 +26,8 @@ PRIORITY_WEIGHTS: Final = (95, 4, 1)
 
 
 def generated_day(payments: int, banks: int, seed: int) -> PaymentDay:
-    random, sizes, made = Random(seed), [1 / rank for rank in range(1, banks + 1)], []
+    random, sizes = Random(seed), [1 / rank for rank in range(1, banks + 1)]
+    made: list[DayPayment] = []
     while len(made) < payments:
         payer, payee = random.choices(range(banks), sizes, k=2)
         hour = random.triangular(OPEN_HOUR, CUTOFF_HOUR, random.choice(PEAK_HOURS))

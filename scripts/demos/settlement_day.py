@@ -95,7 +95,8 @@ class SettlementDay:
             self.stage.quote(f"{payer} pays {payee} {amount:>9,} USD  {state_of(sent[-1])}")
         ended = await asyncio.gather(*map(self.finish, GRIDLOCK, sent))
         heights = {
-            each.height if isinstance(each, Settled) and each.was_queued else 0 for each in ended
+            each.receipt.outcome.height if isinstance(each, Settled) and each.was_queued else 0
+            for each in ended
         }
         self.facts["gridlock"] = f"netted in block {max(heights)}"
         return passed and self.stage.check(
@@ -181,7 +182,7 @@ class SettlementDay:
         payer, payee, _ = order
         if isinstance(outcome, Interim):
             outcome = await self.wallets[payer].wait_for_outcome(outcome, timeout_s=TIMEOUT_S)
-        if isinstance(outcome, Settled):
+        if isinstance(outcome, Settled) and outcome.amount:
             self.expected[payer] -= outcome.amount
             self.expected[payee] += outcome.amount
             self.settled += outcome.amount

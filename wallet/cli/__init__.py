@@ -6,7 +6,7 @@ All commands use the same exit codes:
     0  success: settled, verified or displayed
     1  definite failure: rejected or expired on the ledger, or a proof failed verification
     2  invalid command line or file; nothing was sent
-    3  not final: held, received, accepted or unknown (query again; never retry with a new id)
+    3  not final: held, queued, received, accepted or unknown (query again; never use a new id)
     4  not accepted: refused before ordering, so there is no receipt
     5  no node was reachable; nothing was sent
     6  a node returned an invalid proof or belongs to another network
@@ -25,6 +25,7 @@ import typer
 from tallystick.wallet.cli import (
     accounts,
     approvals,
+    calendars,
     checkpoints,
     controls,
     deals,
@@ -39,6 +40,7 @@ from tallystick.wallet.cli import (
     pay,
     payees,
     payment_requests,
+    queues,
     receipts,
     request_status,
     state_records,
@@ -61,6 +63,8 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(iso.app, name="iso")
     app.add_typer(payees.app, name="payees")
     app.add_typer(deals.app, name="deal")
+    app.add_typer(queues.app, name="queue")
+    app.add_typer(calendars.app, name="calendar")
     app.command("pay")(pay.pay)
     app.command("split")(instructions.split)
     app.command("authorize")(instructions.authorize)

@@ -113,7 +113,7 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
 @app.command()
 @grouped
 def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Endorse a change of limits as its author, or a seizure as its cosigner.
+    """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
 
     The endorsement is a transaction of your own account. Another account must sign the file.
     """
@@ -178,8 +178,10 @@ def _show(approval: "Approval", wallet: "Wallet", json: bool) -> None:
         show_json({"transaction": fields} | ({"sentences": words} if words else {}) | said)
         return
     if words:
-        for listed in ("limits", "tiers", "assets", "roles", "limit_sets", "changes"):
+        for listed in ("limits", "tiers", "assets", "roles", "limit_sets", "days", "changes"):
             fields.pop(listed, None)
+        for instant in ("customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"):
+            fields.pop(instant, None)
         typer.echo("\n".join(map(escape_controls, words)) + "\n")
     if "decides" in fields:
         fields.pop("verdict" if "verdict" in fields else "action")  # "decides" as a number

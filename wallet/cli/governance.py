@@ -73,7 +73,7 @@ def change(
             return await wallet.send(wallet.sign(planned.transaction))
         await _check_signer(wallet, planned)
         if not yes:
-            _ask()
+            confirm_signing()
         return await wallet.change(planned, timeout_s=sender.timeout_s)
 
     sender.send(call)
@@ -111,7 +111,8 @@ async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
         )
 
 
-def _ask() -> None:
+def confirm_signing() -> None:
+    """Ask the user whether to sign what was shown, and end the command unless they agree."""
     if not sys.stdin.isatty():
         raise BadFile(
             "the change was not confirmed; nothing was signed",
@@ -130,9 +131,12 @@ def describe_transaction_change(
     """
     from tallystick.network.wire import transactions as kinds
     from tallystick.wallet.cli.control_output import describe_control
+    from tallystick.wallet.cli.queue_output import describe_queue_change
     from tallystick.wallet.core.change_description import Names, describe_change
 
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
         yield from describe_change(transaction, terms, Names(genesis))
     elif isinstance(transaction, kinds.LinkCustomer | kinds.Restrict | kinds.Seize):
         yield from describe_control(transaction, terms)
+    elif isinstance(transaction, kinds.ManageQueue | kinds.SetCalendar | kinds.ExtendDay):
+        yield from describe_queue_change(transaction)

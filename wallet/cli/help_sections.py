@@ -12,6 +12,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "Authorizations and deals": (
         "authorize", "capture", "void", "authorizations", "split", "deal",
     ),
+    "Treasury": ("queue", "calendar", "liquidity"),
     "Compliance": ("waiting", "controls", "rules", "fraud", "cases", "people"),
     "Governance": ("change", "issue", "redeem", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from tallystick.network.wire.transactions import Instruction, Redeem, Resolve
-from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.network.wire.transactions import Instruction, Priority, Redeem, Resolve
+from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet.cli.output import moment
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -40,6 +40,12 @@ def instruction_fields(
         document |= {"capturer": signed.capturer.hex(), "authorized": legs[0]["amount"]}
         if moved_minor is not None:
             legs[0]["amount"] = terms.text(moved_minor, signed.legs[0].asset)
+    if signed.options & InstructionOption.MAY_QUEUE:
+        document |= {
+            "priority": Priority(signed.priority).name.lower(),
+            "earliest_ms": signed.earliest_ms,
+            "for_customer": bool(signed.options & InstructionOption.FOR_CUSTOMER),
+        }
     if len(legs) == 1:
         document |= legs[0] | {"creditor": legs[0]["payee"]}
     elif signed.counterparty is None and len(totals := signed.totals()) == 1:
@@ -58,7 +64,13 @@ def instruction_lines(document: Mapping[str, Any]) -> Iterator[str]:
         yield f"Authorized {amount} for capture by {document['capturer']}."
     if len(legs := document.get("legs", ())) > 1:
         yield from (f"leg {index}  {leg_text(leg)}" for index, leg in enumerate(legs))
-    if document.get("settle_by_ms") and document.get("outcome") == "interim":
+    if document.get("state") == "queued":
+        if document.get("earliest_ms"):
+            yield f"It cannot settle before {moment(document['earliest_ms'])}."
+        yield f"No funds are reserved. It expires after {moment(document['settle_by_ms'])}."
+    elif document.get("was_queued") and document.get("outcome") == "settled":
+        yield "It settled from the queue, finally and for its full amount."
+    elif document.get("settle_by_ms") and document.get("outcome") == "interim":
         yield f"The reserved funds return after {moment(document['settle_by_ms'])}."
 
 

@@ -13,14 +13,17 @@ from tallystick.network.wire.transactions import (
     Change,
     ChangePolicy,
     Decide,
+    ExtendDay,
     Instruction,
     LinkCustomer,
+    ManageQueue,
     MovesMoney,
     Redeem,
     Resolve,
     Restrict,
     Ruling,
     Seize,
+    SetCalendar,
 )
 from tallystick.network.wire.transactions.codec import decode, later_kind
 from tallystick.wallet.cli.control_output import (
@@ -39,6 +42,7 @@ from tallystick.wallet.cli.output import (
     show_json,
     show_pairs,
 )
+from tallystick.wallet.cli.queue_output import day_document, describe_queue_change
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.change_description import (
@@ -90,6 +94,8 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
                     outcome.receipt.transaction, terms, moved_in(outcome.receipt.outcome)
                 )
             document |= _place(outcome)
+            if outcome.was_queued:
+                document["was_queued"] = True
             own = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
             asset = document.get("asset") or next(own, "")
             match outcome:
@@ -143,6 +149,11 @@ def payment_document(raw: bytes, terms: Terms, moved_minor: int | None = None) -
             "changes": said,
             "signed_by": [each.key.hex() for each in signed.witnesses],
         }
+    if isinstance(signed, SetCalendar):
+        days = list(map(day_document, signed.days))
+        return document | {"changes": describe_queue_change(signed)[:1], "days": days}
+    if isinstance(signed, ManageQueue | ExtendDay):
+        return document | {"changes": describe_queue_change(signed)}
     if isinstance(signed, Instruction | Resolve | Redeem):
         return document | instruction_fields(signed, terms, moved_minor)
     if isinstance(signed, Decide):
@@ -228,7 +239,9 @@ def _say(document: dict[str, Any], advice: str) -> None:
         document["outcome"], "yellow"
     )
     reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
-    said = document["outcome"]
+    said = "queued" if document.get("state") == "queued" else document["outcome"]
+    if said == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
+        reason = ": INSUFFICIENT_FUNDS. The payment waits for incoming funds or for netting."
     if document.get("settled_before") and SENT_RECORD.again:
         done = "paid" if "payer" in document else "done"
         said = f"already {done}, in block {document['height']}; nothing was {done} now"

@@ -31,8 +31,10 @@ from tallystick.network.wire.transactions import (
     ChangePolicy,
     Decide,
     Envelope,
+    ExtendDay,
     Instruction,
     Issue,
+    ManageQueue,
     NewAsset,
     NewLimit,
     NewRole,
@@ -69,6 +71,9 @@ T = TypeVar(
     Instruction,
     Resolve,
     Redeem,
+    ManageQueue,
+    SetCalendar,
+    ExtendDay,
 )
 
 VALID_FOR_MS: Final = 600_000

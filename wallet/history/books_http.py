@@ -26,6 +26,7 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
+from tallystick.wallet.history.business_closes import early_closes
 from tallystick.wallet.history.entries import (
     OPEN,
     STATUSES,
@@ -109,6 +110,7 @@ class BooksQueries:
         withholds.
         """
         self._nodes = nodes
+        self._terms = terms
         self._reader = Reader(endpoints, checker, terms)
         self._endpoints = endpoints
         self._checker = checker
@@ -291,13 +293,15 @@ class BooksQueries:
         `NotFound` if the books service has no account proofs for the period.
         """
         zone = (await self._get("/v1/status", {}, StatusAnswer)).time_zone
+        period = str(filters.get("period"))
+        closes_ms = await early_closes(self._nodes, self._terms.exponents, period, zone)
 
         def read(endpoint: Endpoint, answer: HttpAnswer) -> ProvenStatement:
             if answer.status != 200:
                 raise problem_of(answer)
             statement = self._checker.statement(endpoint.name, answer.body, account)
             if "period" in filters:
-                check_period(statement, str(filters["period"]), zone, reached)
+                check_period(statement, period, zone, reached, closes_ms)
             return statement
 
         path = f"/v1/accounts/{account.hex()}/statement/proven?{urlencode(filters)}"

@@ -6,6 +6,7 @@ bank's name and the notes of the payer's bank.
 """
 
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime
@@ -17,7 +18,7 @@ from tallystick.network.proofs.outcome_checks import ended_later
 from tallystick.network.proofs.payment_refs import named_by, refunded
 from tallystick.network.proofs.postings import own_legs, postings_of
 from tallystick.network.proofs.receipts import Cause, Receipt
-from tallystick.network.proofs.statement_file import contents_of
+from tallystick.network.proofs.statement_file import contents_of, totals_of
 from tallystick.network.wire.date_periods import days_of, midnight_ms
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.money import decimals_of
@@ -185,11 +186,17 @@ def _named(entry: Entry, signed: Transaction) -> Entry:
     return replace(entry, request=b"", refunds=entry.refunds and f"{place[0]}-{place[1]}")
 
 
-def check_period(statement: "ProvenStatement", period: str, zone: str, reached: int) -> None:
+def check_period(
+    statement: "ProvenStatement",
+    period: str,
+    zone: str,
+    reached: int,
+    closes_ms: Mapping[str, int] | None = None,
+) -> None:
     """Raise `Untrusted` unless a verified account statement covers the whole requested period.
 
     The period is interpreted in the time zone `zone`. If it has not ended yet, the statement must
-    extend to block `reached`.
+    extend to block `reached`, or to the close in `closes_ms` of every asset that it contains.
     """
     first, last = (statement.records[at].block.header for at in (0, -1))
     try:
@@ -204,6 +211,9 @@ def check_period(statement: "ProvenStatement", period: str, zone: str, reached: 
     # No payment precedes block 1, and there is no earlier certified state for a statement to start
     # from.
     begins = first.height == 1 and not contents_of(statement.records[0].value).balances
+    if closes_ms:
+        ends_ms = (closes_ms.get(each.asset, end_ms) for each in totals_of(statement))
+        end_ms = min(end_ms, max(ends_ms, default=end_ms))
     if (begins or first.time_ms < begin_ms) and (
         last.time_ms >= end_ms or 0 < reached <= last.height
     ):

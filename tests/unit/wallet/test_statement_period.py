@@ -7,6 +7,7 @@ next afternoon. In Hawaii's time zone, that covers all of 5 January.
 import pytest
 from msgspec.structs import replace
 
+from tallystick.network.proofs.statement_file import totals_of
 from tallystick.wallet.errors import BadFile, NotSent, Untrusted
 from tallystick.wallet.history.receipt_checks import check_period
 from tests.unit.network.proofs.test_statement_verifier import kept, statement
@@ -33,6 +34,15 @@ def test_of_a_day_that_is_not_over_it_is_all_that_there_was() -> None:
     check_period(statement(), "2026-01-06", HAWAII, height)
     with pytest.raises(Untrusted):
         check_period(statement(), "2026-01-06", HAWAII, height + 1)
+
+
+def test_a_business_date_is_covered_once_each_of_its_assets_has_closed() -> None:
+    last_ms = statement().records[-1].block.header.time_ms
+    closes_ms = dict.fromkeys((each.asset for each in totals_of(statement())), last_ms)
+    check_period(statement(), "2026-01-06", HAWAII, 0, closes_ms)
+    for wrong in (closes_ms | {min(closes_ms): last_ms + 1}, {"OTHER": last_ms}):
+        with pytest.raises(Untrusted):
+            check_period(statement(), "2026-01-06", HAWAII, 0, wrong)
 
 
 def test_what_is_no_period_and_no_time_zone_is_named() -> None:

@@ -1,0 +1,180 @@
+"""Queued payments and the business day on a real node, through the SDK and the CLI.
+
+The steps of the treasurer's guide run here too.
+"""
+
+import json
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from string import Template
+from typing import Any
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
+from tallystick.cli import liquidity_app
+from tallystick.errors import Denied, NotSent
+from tallystick.network.wire.transactions.queues import date_number
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.cli import mount
+from tallystick.wallet.history.business_closes import early_closes
+
+pytestmark = pytest.mark.slow
+
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
+APP = typer.Typer()
+mount(APP)
+APP.add_typer(liquidity_app, name="liquidity")
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path_factory.mktemp("queues") / "net", members=1) as network:
+        network.raise_level(5)
+        too_early = pytest.raises(NotSent, match="level 6, but the network is at level 5")
+        with network.blocking_wallet("bank-a") as bank, too_early:
+            bank.queue_payment(network.account("bank-b"), "1.00", "USD")
+        network.raise_level(6)
+        network.start_books()
+        yield network
+
+
+def run(line: str, code: int = 0) -> str:
+    done = CliRunner().invoke(APP, shlex.split(line, comments=True))
+    assert done.exit_code == code, (line, done.output, done.exception)
+    return done.output
+
+
+def reason(outcome: object) -> str:
+    assert isinstance(outcome, Rejected | Expired | Interim), outcome
+    return outcome.reason.code
+
+
+async def order(bank: Wallet) -> list[int]:
+    return [int(each.amount) for each in (await bank.queue("USD")).payments]
+
+
+def test_the_steps_of_the_guide_work(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(net.folder)
+    Path("day.csv").write_text(re.findall(r"```csv\n(.*?)```", GUIDE, re.DOTALL)[0])
+    Path("operator.password").write_text("a password for this test\n")
+    run("keys new operator.json --password-file operator.password")
+    key = LocalSigner.from_keystore(Path("operator.json"), "a password for this test")
+    operator = net.open_account("central-bank", key)
+    with net.blocking_wallet("central-bank") as issuer:
+        assert issuer.appoint([operator])
+    names = {"BANK_A": net.account("bank-a"), "BANK_B": net.account("bank-b"), "OPERATOR": operator}
+    script = Template("".join(re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL)))
+    lines = script.substitute({name: it.hex() for name, it in names.items()}).replace("\\\n", "")
+    said = "".join(
+        run(line.removeprefix("tallystick"), 3 * ("exits with 3" in line))
+        for line in lines.splitlines()
+    )
+    for text in ("queued: INSUFFICIENT_FUNDS", "3 queued, 820.00 USD", "settled from the queue"):
+        assert text in said
+    assert json.loads(run("queue wait mm-1 --as bank-a --json"))["was_queued"]
+    assert "REVOKED" in run("queue wait mm-2 --as bank-a", 1)
+    assert "queued: AWAITING_EARLIEST_TIME" in run("queue wait mm-3 --as bank-a --timeout 0", 3)
+    assert "NOT_PENDING" in run("queue front mm-1 --as bank-a", 1)
+    assert "1 queued, 20.00 USD" in run("queue show USD --bank bank-a --as regulator")
+    assert "50.00" in run("account balance --as bank-a")
+    first, second = json.loads(run("calendar show EUR --as bank-a --json"))["days"][:2]
+    assert [day["close_ms"] - day["open_ms"] for day in (first, second)] == [45_000_000, 39_600_000]
+    assert "already done" in run("approval send extend.json --as central-bank")
+
+    hours = "calendar set EUR --zone berlin --opens 7am --as central-bank --closes"
+    assert "must open before its customer cut-off" in run(f"{hours} 6", 2)
+    assert "not confirmed" in run(f"{hours} 6pm", 2)
+    Path("holidays.csv").write_text(
+        "Holidays 2031\nDate;Name\n1.1.2031;New Year\nJan 6, 2031;Epiphany\n"
+    )
+    period = "--from 2031-01-01 --until '7 Jan 2031' --holidays holidays.csv --dry-run --json"
+    days = json.loads(run(f"{hours} 6pm {period}"))["days"]
+    assert [each["date"][-2:] for each in days] == ["02", "03", "07"]
+    payer = net.account("bank-a").hex()
+    queued, netted = (
+        run(f"receipt show {payer} mm-{n} --as bank-a", code) for n, code in ((3, 3), (1, 0))
+    )
+    assert ("No funds are reserved" in queued, "finally" in netted) == (True, True)
+
+
+async def test_a_queue_is_managed_idempotently_and_history_verifies(net: RunningNetwork) -> None:
+    guide: dict[str, Any] = {}
+    exec(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0], guide)
+    async with net.wallet("bank-c") as c, net.wallet("bank-d") as d:
+        soon = datetime.now(UTC) + timedelta(seconds=3)
+        brief = await c.queue_payment(d.account, "9", "USD", latest=soon, id="brief")
+        sent = [await c.queue_payment(d.account, n, "USD", id=f"q{n}") for n in ("1", "2", "3")]
+        assert all(isinstance(each, Interim) and each.is_queued for each in (brief, *sent))
+        assert await c.queue_payment(d.account, "1", "USD", id="q1", priority="urgent") == sent[0]
+        expired = await c.wait_for_outcome(brief, timeout_s=30)
+        assert reason(expired) == "NOT_FUNDED"
+        assert await c.queue_payment(d.account, "9", "USD", latest=soon, id="brief") == expired
+        with pytest.raises(NotSent, match="latest time has already passed"):
+            await c.queue_payment(d.account, "9", "USD", latest=soon)
+
+        assert await c.move_to_front("q3", id="front")
+        assert await order(c) == [3, 1, 2]
+        assert await c.move_to_end(sent[2])
+        assert (await c.move_to_front("q3", id="front")).settled_before
+        assert await c.set_priority((await c.queue("USD")).payments[1], "High")
+        assert await order(c) == [2, 1, 3]
+        assert await c.cancel_queued("q1")
+        assert (await c.cancel_queued(sent[0])).settled_before
+        with pytest.raises(Denied):
+            await d.queue("USD", bank=(await c.balance()).participant)
+        with pytest.raises(NotSent, match="UNKNOWN_ASSET"):
+            await c.queue("usd")
+
+        netted = await guide["pay_and_wait"](d, c.account, "5", "back")
+        assert isinstance(netted, Settled)
+        assert (netted.was_queued, netted.amount, await order(c)) == (True, 5, [])
+        entries = await c.history(receipts=True)
+        assert all(each.receipt is not None for each in entries)
+        assert sorted((each.status, each.moved) for each in entries) == [
+            ("expired", 0), *[("queued", 0)] * 4, ("rejected", 0),
+            ("settled", -3), ("settled", -2), ("settled", 5),
+        ]  # fmt: skip
+
+
+async def test_a_late_payment_and_a_conflicting_calendar_are_explained(net: RunningNetwork) -> None:
+    now_ms, today = round(time.time() * 1_000), date_number(datetime.now(UTC).date())
+    day = BusinessDay(today, *(now_ms + minutes * 60_000 for minutes in (-60, -1, 30, 60)))
+    async with net.wallet("central-bank") as issuer, net.wallet("bank-c") as bank:
+        for is_repeat in (False, True):
+            outcome = await issuer.set_calendar(await issuer.plan_calendar("USD", [day], id="days"))
+            assert outcome.settled_before == is_repeat
+        late = await bank.queue_payment(issuer.account, "1", "USD", for_customer=True)
+        assert reason(late) == "AFTER_CUSTOMER_CUTOFF"
+        assert "earliest time" in late.advice
+        shorter = BusinessDay(today, day.open_ms, *[day.interbank_cutoff_ms] * 3)
+        with pytest.raises(NotSent, match="has already opened"):
+            await issuer.plan_calendar("USD", [shorter])
+        planned = await issuer.plan_extension("USD", timedelta(hours=1))
+        with pytest.raises(NotSent, match="ENDORSEMENT_MISSING"):
+            await issuer.extend_day(planned)
+
+
+async def test_the_close_rejects_what_is_left_and_ends_the_statement_period(
+    net: RunningNetwork,
+) -> None:
+    now = datetime.now(UTC)
+    day = BusinessDay(date_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3)
+    policy = {
+        "asset": [{"code": "CHF", "issuer": "central-bank", "supply_cap": "100.00"}],
+        "limit": [{"asset": "CHF", "tier": 3, "one_payment": "50.00", "in_24_hours": "50.00"}],
+    }
+    async with net.wallet("central-bank") as issuer:
+        assert await issuer.change(policy)
+        assert await issuer.set_calendar(await issuer.plan_calendar("CHF", [day]))
+        assert await issuer.issue(issuer.account, "5", "CHF")
+        left = await issuer.queue_payment(net.account("bank-a"), "6", "CHF")
+        assert reason(await issuer.wait_for_outcome(left, timeout_s=30)) == "UNSETTLED_AT_CLOSE"
+        closes = await early_closes(issuer.reader, ("CHF", "EUR"), str(now.date()), "UTC")
+        assert closes["CHF"] == day.close_ms

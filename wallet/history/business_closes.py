@@ -1,0 +1,40 @@
+"""Reads when a statement's period closed for each asset that has a business calendar.
+
+A business date usually ends before midnight, and its statement is complete from that time.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from datetime import timedelta
+from zoneinfo import ZoneInfo
+
+from tallystick.network.wire.date_periods import days_of, midnight_ms
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions.queues import date_of
+from tallystick.wallet.core.payment_queue import calendar_in
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.reads.node_reader import Reader
+
+
+async def early_closes(
+    nodes: Reader | None, assets: Iterable[str], period: str, zone: str
+) -> dict[str, int]:
+    """Return the proven close of the period's last date in Unix milliseconds, by asset.
+
+    The result is empty from midnight on, because a statement must then cover the calendar day too.
+    It is also empty if a calendar cannot be read, which only makes the caller's check stricter.
+    """
+    if nodes is None:
+        return {}
+    try:
+        _, end = days_of(period)
+        end_ms, codes = midnight_ms(end, ZoneInfo(zone)), list(assets)
+        proofs = await asyncio.gather(*(nodes.record(f"calendar/{code}") for code in codes))
+    except (Refused, WalletError, LookupError, ValueError, OSError):
+        return {}
+    return {
+        calendar.asset: day.close_ms
+        for calendar in map(calendar_in, proofs, codes)
+        for day in calendar.record.days
+        if calendar.time_ms < end_ms and date_of(day.date) == end - timedelta(days=1)
+    }
