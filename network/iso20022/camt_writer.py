@@ -60,7 +60,7 @@ class Balance:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A booked credit or debit in a report."""
+    """A credit or debit in a report."""
 
     reference: str
     """The bank's reference for the entry, which is the same in reports, notifications and
@@ -69,7 +69,14 @@ class Entry:
     moved_minor: int
     """The amount in minor units, negative for a debit."""
     booked: datetime
+    """When the payment settled or became pending."""
     details: Details
+    business_date: date | None = None
+    """The booking and value date, if it is not the date of `booked`."""
+    is_pending: bool = False
+    """A pending entry has no booking date, and is not part of the booked balance or the totals."""
+    note: str | None = None
+    """Text that describes the kind of entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +184,7 @@ def _balance(money: Money, balance: Balance) -> str:
 
 
 def _summary(report: Report) -> str:
-    """Return the entry counts and sums. A sum with more than 18 digits is omitted."""
+    """Return the counts and sums of booked entries. A sum with more than 18 digits is omitted."""
 
     def total(tag: str, amounts: Sequence[int]) -> str:
         text = format_amount(sum(map(abs, amounts)), report.money.decimals)
@@ -186,7 +193,7 @@ def _summary(report: Report) -> str:
             tag, leaf("NbOfNtries", str(len(amounts))), leaf("Sum", text if sum_fits else None)
         )
 
-    moved = [each.moved_minor for each in report.entries]
+    moved = [each.moved_minor for each in report.entries if not each.is_pending]
     return branch(
         "TxsSummry",
         total("TtlNtries", moved),
@@ -199,13 +206,14 @@ def _entry(money: Money, entry: Entry) -> str:
     details, amount = entry.details, _amount(money, entry.moved_minor)
     family = "ICDT" if entry.moved_minor < 0 else "RCDT"
     reference = leaf("AcctSvcrRef", entry.reference)
+    booked_on = None if entry.is_pending else entry.business_date or entry.booked.date()
     return branch(
         "Ntry",
         leaf("NtryRef", entry.reference),
         amount,
-        "<Sts><Cd>BOOK</Cd></Sts>",
-        branch("BookgDt", day("Dt", entry.booked.date())),
-        branch("ValDt", day("Dt", entry.booked.date())),
+        branch("Sts", leaf("Cd", "PDNG" if entry.is_pending else "BOOK")),
+        branch("BookgDt", day("Dt", booked_on)),
+        branch("ValDt", day("Dt", booked_on)),
         reference,
         branch(
             "BkTxCd",
@@ -224,6 +232,7 @@ def _entry(money: Money, entry: Entry) -> str:
                 _transaction_details(details, entry.booked),
             ),
         ),
+        leaf("AddtlNtryInf", entry.note, 500),
     )
 
 

@@ -190,6 +190,23 @@ CorrectiveOrder = GrpHdr?:CorrectiveHeader PmtInfId?:35 InstrId?:35 EndToEndId?:
 CorrectivePayment = GrpHdr?:CorrectiveHeader InstrId?:35 EndToEndId?:35 TxId?:35 UETR?:uetr IntrBkSttlmAmt:amount_told IntrBkSttlmDt:date
 """
 
+_BUSINESS_DAY: Final = """
+Camt018 = GetBizDayInf:BusinessDayRequest
+BusinessDayRequest = MsgHdr:QueryHeader BizDayInfQryDef?:DayQuery SplmtryData*:Extension
+QueryHeader = MsgId:35 CreDtTm?:moment ReqTp?:QueryKind
+QueryKind | PmtCtrl:4 Enqry:4 Prtry:ProprietaryCode
+ProprietaryCode = Id:35 SchmeNm?:35 Issr?:35
+DayQuery = QryTp?:/ALLL/CHNG/MODF/DELD Crit?:DayCriteriaChoice
+DayCriteriaChoice | QryNm:35 NewCrit:DayCriteria
+DayCriteria = NewQryNm?:35 SchCrit*:DaySearch RtrCrit?:DayFields
+DaySearch = SysDt?:date SysId*:SystemId SysCcy*:currency EvtTp?:DayEvent ClsrPrd?:ClosurePeriod
+SystemId | MktInfrstrctrId:code3 Ctry:country
+DayEvent | Cd:/LVCO/LVCC/LVRT/EUSU/STSU/LWSU/EUCO/FIRE/STDY/LTNC/CRCO/RECC/LTGC/LTDC/CUSC/IBKC/SYSC/SSSC/REOP/PCOT/NPCT/ESTF Prtry:ProprietaryCode
+ClosurePeriod | FrDtTm:moment ToDtTm:moment DtTmRg:ClosureRange
+ClosureRange = FrDtTm:moment ToDtTm:moment
+DayFields = SysDtInd?:yes SysStsInd?:yes SysCcyInd?:yes ClsrPrdInd?:yes EvtInd?:yes SsnPrdInd?:yes EvtTpInd?:yes
+"""
+
 _PACS_004_10: Final = """
 ReturnChain = UltmtDbtr?:PartyOrAgent Dbtr:PartyOrAgent DbtrAcct?:Account InitgPty?:PartyOrAgent DbtrAgt?:Agent DbtrAgtAcct?:Account &PrvsInstgAgt &IntrmyAgt CdtrAgt?:Agent CdtrAgtAcct?:Account Cdtr:PartyOrAgent CdtrAcct?:Account UltmtCdtr?:PartyOrAgent
 OriginalPayment = IntrBkSttlmAmt?:amount_told Amt?:SomeAmount IntrBkSttlmDt?:date ReqdColltnDt?:date ReqdExctnDt?:DayOrMoment CdtrSchmeId?:Party SttlmInf?:Settlement PmtTpInf?:OriginalType PmtMtd?:/CHK/TRF/DD/TRA MndtRltdInf?:AnyMandate RmtInf?:Remittance UltmtDbtr?:PartyOrAgent Dbtr?:PartyOrAgent DbtrAcct?:Account DbtrAgt?:Agent DbtrAgtAcct?:Account CdtrAgt?:Agent CdtrAgtAcct?:Account Cdtr?:PartyOrAgent CdtrAcct?:Account UltmtCdtr?:PartyOrAgent Purp?:code4 UndrlygCstmrCdtTrf?:Underlying
@@ -227,7 +244,7 @@ Cheque = ChqTp?:/CCHQ/CCCH/BCHQ/DRFT/ELDR ChqNb?:35 ChqFr?:NamedAddress DlvryMtd
 """The groups in which pain.001.001.03, which most SEPA software writes, differs from version 09."""
 
 _2019: Final = _PEOPLE, _PAYING, _REMITTANCE, _TRANSFERS, _ABOUT_TRANSFERS
-_GROUPS: Final = compile_groups(*_2019, _HEADERS, _RESOLUTION)
+_GROUPS: Final = compile_groups(*_2019, _HEADERS, _RESOLUTION, _BUSINESS_DAY)
 
 DOCUMENTS: Final[dict[str, Group]] = {
     "pacs.002.001.10": _GROUPS["Pacs002"],
@@ -236,6 +253,7 @@ DOCUMENTS: Final[dict[str, Group]] = {
     "pacs.008.001.08": _GROUPS["Pacs008"],
     "pacs.009.001.08": _GROUPS["Pacs009"],
     "pacs.028.001.03": _GROUPS["Pacs028"],
+    "camt.018.001.05": _GROUPS["Camt018"],
     "camt.029.001.09": _GROUPS["Camt029"],
     "camt.056.001.08": _GROUPS["Camt056"],
     "camt.060.001.05": _GROUPS["Camt060"],

@@ -261,7 +261,8 @@ def _reference(reading: DocumentReader, head: DocumentReader | None) -> str | No
     """Return a message's id from its header, or else from the document."""
     told = None if head is None else head.root.words("BizMsgIdr")
     body = reading.root.children[:1]
-    return told or (body[0].words("GrpHdr/MsgId", "Assgnmt/Id") if body else None) or None
+    paths = "GrpHdr/MsgId", "Assgnmt/Id", "MsgHdr/MsgId"
+    return told or (body[0].words(*paths) if body else None) or None
 
 
 def _refused(name: str, line: int, *parts: DocumentReader) -> Message:

@@ -211,6 +211,7 @@ def _customer_payment(payment: Element, message: Element) -> values.CustomerTran
         purpose=_code(payment, "Purp"),
         remittance=_remittance(payment.find("RmtInf")),
         from_time=payment.words("SttlmTmReq/FrTm"),
+        reject_time=payment.words("SttlmTmReq/RjctTm"),
     )
 
 
@@ -236,6 +237,7 @@ def _bank_payment(payment: Element, message: Element) -> values.BankTransfer:
         remittance=_remittance(payment.find("RmtInf")),
         covers=None if covered is None else _underlying(covered),
         from_time=payment.words("SttlmTmReq/FrTm"),
+        reject_time=payment.words("SttlmTmReq/RjctTm"),
     )
 
 
@@ -266,6 +268,7 @@ def _returned_payment(payment: Element, message: Element) -> values.Return:
         instructed=_required(_agent_of(payment, message, "InstdAgt")),
         reasons=_reasons(payment, "RtrRsnInf")
         or (() if group is None else _reasons(group, "RtrRsnInf")),
+        priority=payment.words("SttlmPrty"),
     )
 
 
@@ -446,6 +449,16 @@ def _report_request(message: Element, _: Element) -> values.ReportRequest:
     )
 
 
+def _business_day_request(message: Element, _: Element) -> values.BusinessDayRequest:
+    query = message.find("BizDayInfQryDef/Crit/NewCrit")
+    criteria = tuple(
+        values.BusinessDayCriteria(_day(each, "SysDt"), tuple(it.text for it in each.all("SysCcy")))
+        for each in (() if query is None else query.all("SchCrit"))
+    )
+    created = message.words("MsgHdr/CreDtTm") or ""
+    return values.BusinessDayRequest(_text(message, "MsgHdr/MsgId"), created, criteria)
+
+
 def initiation(message: Element, _: Element | None = None) -> values.Initiation:
     """Build an `Initiation` from a pain.001 element.
 
@@ -486,6 +499,7 @@ MESSAGES: Final[dict[str, Callable[[Element, Element], values.Content]]] = {
     "Resolution": _resolution,
     "StatusRequest": _status_request,
     "ReportRequest": _report_request,
+    "BusinessDayRequest": _business_day_request,
     "Initiation": initiation,
 }
 """The builders of whole messages, by group name in `message_definitions`."""

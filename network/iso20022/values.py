@@ -151,6 +151,8 @@ class CustomerTransfer:
     remittance: Remittance
     from_time: str | None = None
     """The earliest time at which it may settle on its settlement date."""
+    reject_time: str | None = None
+    """The time on its settlement date at which it is rejected if it has not settled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +180,8 @@ class BankTransfer:
     """The underlying customer payment, if this is a cover. Both have the same UETR."""
     from_time: str | None = None
     """The earliest time at which it may settle on its settlement date."""
+    reject_time: str | None = None
+    """The time on its settlement date at which it is rejected if it has not settled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +198,7 @@ class Return:
     instructing: Agent
     instructed: Agent
     reasons: tuple[Reason, ...]
+    priority: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,6 +328,26 @@ class ReportRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class BusinessDayCriteria:
+    """One search in a camt.018."""
+
+    day: date | None
+    """The business date, or None for the current one."""
+    currencies: tuple[str, ...]
+    """Empty for all currencies."""
+
+
+@dataclass(frozen=True, slots=True)
+class BusinessDayRequest:
+    """A request for business day information (camt.018)."""
+
+    message_id: str
+    created: str
+    """Empty if the message has no creation time."""
+    criteria: tuple[BusinessDayCriteria, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Order:
     """One credit transfer in a customer's pain.001."""
 
@@ -373,5 +398,6 @@ Content = (
     | RecallResolution
     | StatusRequest
     | ReportRequest
+    | BusinessDayRequest
     | Initiation
 )

@@ -1,5 +1,6 @@
 """Builds ISO 20022 account reports from the indexed ledger: a statement (camt.053) for a past day,
-and an intraday report (camt.052) for the current day.
+and an intraday report (camt.052) for the current day. Days are business dates where the asset has a
+calendar, so they can differ between an account's currencies.
 
     reporter = Reporter(books, bank=2, by=Writer("BANKDEFF", …), zone=zone, known=source)
     async for file in reporter.day(CLOSED_DAY, account, date(2026, 12, 23), now): …
@@ -31,12 +32,12 @@ from tallystick.network.iso20022.camt_writer import (
 from tallystick.network.iso20022.identifier_codes import currency_fault
 from tallystick.network.iso20022.status_writer import Writer, answer_header
 from tallystick.network.iso20022.values import Account, Header
-from tallystick.network.wire.date_periods import midnight_ms
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.business_dates import business_period, current_date
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.index_ranges import assets_held
 from tallystick.services.books.queries.name_lookup import (
@@ -44,11 +45,12 @@ from tallystick.services.books.queries.name_lookup import (
     assets,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import period_between
+from tallystick.services.books.queries.periods import time_of
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Asset
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.iso.booked_balances import balances_after, count_unknown
+from tallystick.services.iso.pending_entries import PendingCursor, PendingScope, pending_entries
 from tallystick.services.iso.report_entries import (
     NoReportData,
     ReportDataSource,
@@ -64,6 +66,9 @@ entries at the same ledger position are never split.
 
 DECIMALS_MAX: Final = 5
 """Maximum number of decimal places of an amount in a message."""
+
+_DAYS_OFF_MAX: Final = 400
+"""How far back the latest closed business day is searched for."""
 
 log = structlog.get_logger("iso")
 
@@ -104,7 +109,8 @@ class _ReportSpec:
 @dataclass(frozen=True, slots=True)
 class _Page:
     entries: list[Entry]
-    next: Place | None
+    next: Place | PendingCursor | None
+    """Where the next page starts. In an intraday report, pending entries follow the booked ones."""
     opening_minor: int
     closing_minor: int
     spendable_minor: int
@@ -132,7 +138,7 @@ class Reporter:
         self,
         name: str,
         account: bytes,
-        day: date,
+        day: date | None,
         now: datetime,
         asked: OriginalQuery | None = None,
         header: Header | None = None,
@@ -142,18 +148,21 @@ class Reporter:
 
         Args:
             name: `CLOSED_DAY`, `WITHIN_DAY` or `SINGLE` (entries without balances).
+            day: The business date, or None for each currency's latest. A currency whose day has
+                not begun or, for `CLOSED_DAY`, not ended is omitted.
             header: The header of the message that requested the reports.
 
         Raises:
             Refused: The account belongs to another bank (FOREIGN_ACCOUNT) or does not exist
-                (NOT_FOUND), or the day has not begun or, for `CLOSED_DAY`, not ended (NOT_READY).
+                (NOT_FOUND), or every currency is omitted (NOT_READY).
         """
         for wish in await self.books.ask(self._report_specs, name, account, day, asked):
-            after, page, balance = Place(wish.first_height - 1, INDEX_MAX), 1, None
+            after: Place | PendingCursor = Place(wish.first_height - 1, INDEX_MAX)
+            page, balance = 1, None
             while True:
                 found = await self.books.ask(self._page, wish, after)
                 opening = found.opening_minor if balance is None else balance
-                balance = opening + sum(each.moved_minor for each in found.entries)
+                balance = opening + sum(it.moved_minor for it in found.entries if not it.is_pending)
                 is_last = found.next is None
                 if is_last and balance != found.closing_minor:
                     await self.books.ask(self._explain_difference, wish)
@@ -203,33 +212,50 @@ class Reporter:
             entries=unknown,
         )
 
+    def latest_date(self, look: ReadSnapshot, name: str, account: bytes) -> date:
+        """Return the latest date for which any of an account's currencies has this report."""
+        held = self._currencies(look, require_readable_account(look, self.viewer, account))
+        return max(_latest_date(look, name, code, self.zone) for code in held or [""])
+
+    def _currencies(self, look: ReadSnapshot, number: int) -> dict[str, Asset]:
+        held = assets(look, assets_held(look, number)).values()
+        return {each.code: each for each in held if is_reportable_asset(each)}
+
     def _report_specs(
-        self, look: ReadSnapshot, name: str, account: bytes, day: date, asked: OriginalQuery | None
+        self,
+        look: ReadSnapshot,
+        name: str,
+        account: bytes,
+        day: date | None,
+        asked: OriginalQuery | None,
     ) -> list[_ReportSpec]:
         """Return the parameters of an account's daily reports, one for each currency that it has
         held. Assets that are not currencies are skipped.
         """
         number = require_readable_account(look, self.viewer, account)
-        begin_ms = midnight_ms(day, self.zone)
-        end_ms = midnight_ms(day + timedelta(days=1), self.zone)
-        _check_day(look, name, day, begin_ms, end_ms)
-        period = period_between(look, begin_ms, end_ms)
-        last_ms = min(end_ms - 1, look.as_of.time_ms)
+        held = self._currencies(look, number)
+        latest = {code: _latest_date(look, name, code, self.zone) for code in held or [""]}
+        if day is not None and day > max(latest.values()):
+            raise _not_ready(name, day)
         own = sides_of(look, self.known, {account})[account]
         found = []
-        for its in assets(look, assets_held(look, number)).values():
-            if not is_reportable_asset(its):
+        for its in held.values():
+            on = day or latest[its.code]
+            if on > latest[its.code]:
                 continue
+            period = business_period(look, its.code, on, self.zone)
+            begin_ms, closed_ms = period.begin_ms, time_of(look, period.last_height)
+            last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, look.as_of.time_ms))
             asker = "" if asked is None else asked.message_id
-            told = f"{name} {account.hex()} {its.code} {period.last_height} {day} {asker}".encode()
+            told = f"{name} {account.hex()} {its.code} {period.last_height} {on} {asker}".encode()
             digest = sha256(genesis_hash(look.genesis) + told).hexdigest()[:12]
             wish = _ReportSpec(
                 name,
-                f"{name[5:8]}-{day:%Y%m%d}-{digest}",
+                f"{name[5:8]}-{on:%Y%m%d}-{digest}",
                 own.in_currency(its.code),
                 account,
                 Money(its.code, its.exponent),
-                day,
+                on,
                 moment_at(begin_ms, self.zone),
                 moment_at(last_ms, self.zone),
                 period.first_height,
@@ -239,20 +265,22 @@ class Reporter:
             found.append(wish)
         return sorted(found, key=lambda wish: wish.money.currency)
 
-    def _page(self, look: ReadSnapshot, wish: _ReportSpec, after: Place) -> _Page:
+    def _page(self, look: ReadSnapshot, wish: _ReportSpec, after: Place | PendingCursor) -> _Page:
         """Return the next page of a report's entries, with the day's opening and closing
         balances.
         """
-        before = Place(wish.last_height + 1, 0)
         entries: list[Entry] = []
-        wanted: PaymentQuery | None = PaymentQuery(
-            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=wish.money.currency
-        )  # fmt: skip
-        while wanted is not None and len(entries) < self.entries_max:
-            page = history(look, self.viewer, wish.holder, wanted)
-            found = entries_of(look, self.known, page.lines, self.zone)
-            entries += [each.entry for each in found]
-            wanted = wanted.next(page)
+        next_: Place | PendingCursor | None = after
+        if isinstance(after, Place):
+            entries, next_ = self._booked(look, wish, after)
+            if next_ is None and wish.name == WITHIN_DAY:
+                next_ = PendingCursor()
+        if isinstance(next_, PendingCursor):
+            asset = Asset(wish.money.currency, wish.money.decimals)
+            scope = PendingScope(wish.holder, asset, wish.last_height)
+            room = max(0, self.entries_max - len(entries))
+            pending, next_ = pending_entries(look, self.known, scope, self.zone, next_, room)
+            entries += pending
         # Look up the row numbers again, because the books may have been rebuilt since the last
         # page.
         held = (
@@ -261,24 +289,49 @@ class Reporter:
         )
         opening, _ = balances_after(look, *held, wish.first_height - 1)
         closing, spendable = balances_after(look, *held, wish.last_height)
-        next_ = None if wanted is None else wanted.after
         return _Page(entries, next_, opening, closing, spendable)
 
+    def _booked(
+        self, look: ReadSnapshot, wish: _ReportSpec, after: Place
+    ) -> tuple[list[Entry], Place | None]:
+        """Return a page of booked entries, and a cursor if there are more."""
+        before = Place(wish.last_height + 1, 0)
+        entries: list[Entry] = []
+        wanted: PaymentQuery | None = PaymentQuery(
+            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=wish.money.currency
+        )  # fmt: skip
+        while wanted is not None and len(entries) < self.entries_max:
+            page = history(look, self.viewer, wish.holder, wanted)
+            found = entries_of(look, self.known, page.lines, self.zone, wish.day)
+            entries += [each.entry for each in found]
+            wanted = wanted.next(page)
+        return entries, None if wanted is None else wanted.after
 
-def _check_day(look: ReadSnapshot, name: str, day: date, begin_ms: int, end_ms: int) -> None:
-    now_ms = look.as_of.time_ms
-    if name == CLOSED_DAY and now_ms < end_ms:
-        raise Refused(
+
+def _latest_date(look: ReadSnapshot, name: str, asset: str, zone: ZoneInfo) -> date:
+    """Return an asset's current business date or, for `CLOSED_DAY`, the latest that has ended."""
+    day = current_date(look, asset, zone)
+    for _ in range(_DAYS_OFF_MAX if name == CLOSED_DAY else 0):
+        period = business_period(look, asset, day, zone)
+        is_day_off = period.follows_calendar and period.begin_ms == period.end_ms
+        if period.has_ended and not is_day_off:
+            break
+        day -= timedelta(days=1)
+    return day
+
+
+def _not_ready(name: str, day: date) -> Refused:
+    if name == CLOSED_DAY:
+        return Refused(
             RejectReason.NOT_READY,
             f"No end-of-day statement is available: {day} has not ended yet in the books "
             f"service. Request a {WITHIN_DAY} (intraday report) instead.",
         )
-    if now_ms < begin_ms:
-        raise Refused(
-            RejectReason.NOT_READY,
-            f"No report is available for {day}: that day has not started yet, according to the "
-            "latest block that the books service has indexed.",
-        )
+    return Refused(
+        RejectReason.NOT_READY,
+        f"No report is available for {day}: that day has not started yet, according to the "
+        "latest block that the books service has indexed.",
+    )
 
 
 def is_reportable_asset(asset: Asset) -> bool:

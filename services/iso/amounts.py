@@ -37,6 +37,16 @@ def amount_of(message: Message, exponents: Mapping[str, int]) -> Amount | Verdic
     return broken("tried to pay a message that is not a payment", name=message.name)
 
 
+def currency_of(message: Message) -> str:
+    """Return the currency of a single payment."""
+    match message.content:
+        case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
+            return amount.currency
+        case Initiation(batches=(batch,)) if batch.orders:
+            return batch.orders[0].amount.currency
+    return broken("a message that is not a payment has no currency", name=message.name)
+
+
 def to_ledger_amount(amount: Amount, exponents: Mapping[str, int]) -> Amount | Verdict:
     """Convert an amount to the ledger's minor units, or return why the ledger cannot represent
     it.

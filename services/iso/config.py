@@ -13,6 +13,7 @@ from tallystick.common.address import address_errors
 from tallystick.network.iso20022.identifier_codes import bic_fault
 from tallystick.server.config import load_settings
 from tallystick.services.iso.bank_codes import BANK_CODE
+from tallystick.services.iso.queue_terms import WAIT_MS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +96,10 @@ class IsoConfig:
     """Seconds after which a held payment expires. With 0, it is held as long as the network
     allows.
     """
+    queue_for_s: int = 86_400
+    """Seconds after which a queued payment without `RjctTm` expires, from protocol level 6. With
+    `may_wait`, `hold_for_s` applies instead.
+    """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
 
@@ -129,8 +134,10 @@ def _wrong(config: IsoConfig) -> list[str]:
             faults.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         faults.append(f"account: {config.account!r} is not an account (40 hex digits)")
-    times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s")
+    times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s", "queue_for_s")
     faults += [f"{name} must be at least 1" for name in times if getattr(config, name) < 1]
+    if config.queue_for_s * 1_000 > WAIT_MS_MAX:
+        faults.append(f"queue_for_s must be at most {WAIT_MS_MAX // 1_000} (7 days)")
     if config.hold_for_s < 0:
         faults.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:

@@ -12,24 +12,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.payment_details import payment_in
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.network.wire.transactions import MovesMoney
+from tallystick.network.wire.transactions import Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.payment_lookup import use_of_id
 from tallystick.services.iso.payment_status import (
-    HELD,
     OPEN,
-    REJECTED,
     SETTLED,
-    TOO_LATE,
     Verdict,
+    expired,
     refusal_in,
     rejected,
+    waiting,
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import note_of
@@ -63,13 +64,15 @@ class EarlierTransaction:
     amount_minor: int | None = None
     note: bytes = b""
     """The note, if the transaction is a marker (`wallet.core.marker_transactions`)."""
+    interim: Interim | None = None
+    """The verified outcome, if the transaction is pending. It is needed to cancel it."""
 
     @property
     def is_unknown(self) -> bool:
         """Whether the ledger lookup failed, so that it is unknown whether the payment id has been
         used.
         """
-        return not (self.verdict.is_final or self.verdict.is_held)
+        return not (self.verdict.is_final or self.verdict.is_waiting)
 
 
 class DuplicateCheck:
@@ -144,7 +147,9 @@ class DuplicateCheck:
         if use.status == Status.SETTLED:
             verdict = Verdict(SETTLED, entry=str(place_at(use.position)))
         elif use.status in (Status.HELD, Status.QUEUED):
-            verdict = HELD
+            verdict = waiting(BY_NUMBER.get(use.reason))
+        elif use.status == Status.EXPIRED:
+            verdict = expired(BY_NUMBER[use.reason])
         else:
             verdict = refusal_in(note) or rejected(BY_NUMBER[use.reason])
         return EarlierTransaction(verdict, use.payee, use.asset, use.amount_minor, note)
@@ -157,12 +162,16 @@ def unknown(why: str) -> EarlierTransaction:
 
 def earlier_of(outcome: ReceiptOutcome) -> EarlierTransaction:
     """Extract a transaction's status, payee and amount from its ledger receipt."""
-    signed = decode(present(outcome.receipt, "the outcome has no receipt").transaction)
+    receipt = present(outcome.receipt, "the outcome has no receipt")
+    signed = decode(receipt.transaction)
     note = note_of(signed)
     verdict = refusal_in(note) or status_for_outcome(outcome)
-    if not isinstance(signed, MovesMoney):
+    moved_minor = moved_in(receipt.outcome) if isinstance(outcome, Settled) else None
+    paid = None if isinstance(signed, Seize) else payment_in(signed, {}, moved_minor)
+    if paid is None:
         return EarlierTransaction(verdict)
-    return EarlierTransaction(verdict, signed.creditor, signed.asset, signed.amount_minor, note)
+    interim = outcome if isinstance(outcome, Interim) else None
+    return EarlierTransaction(verdict, paid.payee, paid.asset, paid.amount_minor, note, interim)
 
 
 def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
@@ -175,6 +184,6 @@ def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
         case Rejected():
             return rejected(outcome.reason)
         case Expired():
-            return Verdict(REJECTED, TOO_LATE, outcome.reason.sentence)
+            return expired(outcome.reason)
         case Interim():
-            return HELD
+            return waiting(outcome.reason)

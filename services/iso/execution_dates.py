@@ -1,9 +1,10 @@
-"""Detects future-dated payments. The gateway rejects them because it only pays immediately.
+"""Reads the dates and times at which a message asks to be paid, and detects future-dated payments.
 
 Days begin at midnight in the network's time zone, which also applies to times without a UTC offset.
+`queue_terms` decides which future-dated payments can wait in the ledger's queue.
 """
 
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, tzinfo
 from typing import Final
 
 from tallystick.network.iso20022.errors import Fault
@@ -21,17 +22,17 @@ def future_date_error(message: Message, now: datetime) -> Fault | None:
 
     `now` must be in the network's time zone.
     """
-    for element, said in _dates_in(message):
+    for element, said in dates_in(message):
         if _is_ahead(said, now):
             rule = (
-                f"is in the future (time zone {now.tzinfo}), and this gateway does not schedule "
-                "payments. Nothing in this file was paid or stored: resend it when it is due"
+                f"is in the future (time zone {now.tzinfo}), and this gateway cannot schedule "
+                "the payment. Nothing in this file was paid or stored: resend it when it is due"
             )
             return Fault(element, said, rule, message.line)
     return None
 
 
-def _dates_in(message: Message) -> list[tuple[str, str]]:
+def dates_in(message: Message) -> list[tuple[str, str]]:
     """Return the elements that specify when to pay, each with its date or date-time value."""
     match content := message.content:
         case CustomerTransfer() | BankTransfer() if content.from_time is not None:
@@ -49,12 +50,14 @@ def _is_ahead(said: str, now: datetime) -> bool:
     day, clock = date.fromisoformat(said[:10]), said.partition("T")[2]
     if not clock:
         return day > now.date()
-    return _ahead_by(day, clock, now) > CLOCK_SKEW_MAX
+    ahead = timedelta(milliseconds=instant_ms(day, clock, now.tzinfo) - now.timestamp() * 1_000)
+    return ahead > CLOCK_SKEW_MAX
 
 
-def _ahead_by(day: date, clock: str, now: datetime) -> timedelta:
-    """Return how far in the future a date and time is. XML allows 24:00:00 for the end of a day."""
+def instant_ms(day: date, clock: str, zone: tzinfo | None) -> int:
+    """Convert a date and an XML time to Unix milliseconds. 24:00:00 is the end of the day."""
+    clock = clock.strip()
     is_end = clock.startswith("24")
     at = time.fromisoformat(f"00{clock[2:]}" if is_end else clock)
-    moment = datetime.combine(day, at, at.tzinfo or now.tzinfo)
-    return timedelta(days=is_end, seconds=moment.timestamp() - now.timestamp())
+    moment = datetime.combine(day, at, at.tzinfo or zone)
+    return round(moment.timestamp() * 1_000) + is_end * 86_400_000

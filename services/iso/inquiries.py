@@ -1,9 +1,9 @@
-"""Answers status requests (pacs.028), recalls (camt.056) and report requests (camt.060).
+"""Answers status requests (pacs.028), recalls (camt.056) and queries (camt.018, camt.060).
 
 Every payment without a final response in the store is looked up on the ledger. A recalled payment
-that is held or not yet on the ledger is cancelled there (`refusal_markers`). If it has settled, the
-recall is forwarded to the payee's bank, and is answered finally when the funds are returned or that
-bank declines (`recall_responses`). In any other state, the recall waits for the payment's outcome.
+that is held, queued or not yet on the ledger is cancelled there (`refusal_markers`). If it has
+settled, the recall is forwarded to the payee's bank, and is answered finally when the funds are
+returned or that bank declines (`recall_responses`). Otherwise it waits for the payment's outcome.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
+from tallystick.network.iso20022.business_day_writer import business_day_file
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.status_writer import (
     Writer,
@@ -23,6 +24,7 @@ from tallystick.network.iso20022.status_writer import (
     status_in,
 )
 from tallystick.network.iso20022.values import (
+    BusinessDayRequest,
     CustomerTransfer,
     Original,
     Recall,
@@ -31,10 +33,11 @@ from tallystick.network.iso20022.values import (
     ReportRequest,
     StatusRequest,
 )
-from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.errors import OperationalError, Refused, broken
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store
 from tallystick.services.iso.account_reports import Reporter
+from tallystick.services.iso.business_days import business_days
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundNotice
 from tallystick.services.iso.message_ids import (
     PAYMENT_CONTENT_TYPES,
@@ -146,6 +149,8 @@ class InquiryHandler:
                 await self._pass_on(row, message, resolution, answered)
             case ReportRequest():
                 answered.final += await self._reports(row, message)
+            case BusinessDayRequest() as query:
+                await self._business_days(row, message, query, answered)
             case _:  # a status report needs no response
                 answered.silent.append(row.number)
 
@@ -178,6 +183,24 @@ class InquiryHandler:
             self.by, about, "NARR", error, None, _received_at(row), number, message.header
         )
         answered.final.append(Reply(row, REJECTED, number, content))
+
+    async def _business_days(
+        self, row: store.Row, message: Message, query: BusinessDayRequest, answered: InquiryResults
+    ) -> None:
+        """Answer a camt.018 with a camt.019, or postpone it while the nodes cannot be reached."""
+        wallet, now_ms = self.ledger.wallet, self.ledger.wallet.now_ms()
+        try:
+            days = await business_days(wallet, self.ledger.rules, query, now_ms, self.reporter.zone)
+        except OperationalError as error:
+            log.warning("camt.018 postponed until the nodes respond", why=str(error))
+            answered.later.append(row.number)
+            return
+        number, now = (
+            response_message_id(row.key, "day"),
+            datetime.fromtimestamp(now_ms / 1_000, UTC),
+        )
+        content = business_day_file(self.by, message, days, now, number)
+        answered.final.append(Reply(row, "RPRT", number, content))
 
     async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
         """Return the requested reports, or an admi.002 if there are none."""

@@ -1,13 +1,13 @@
 """Reads a file of ISO 20022 messages into the gateway's database. The messages are queued for
 processing only if the whole file is valid.
 
-Nothing is paid from a file that contains an error or a future-dated payment. Duplicates are
-detected here: a repeated message gets its original response again, and a different message with the
-same UETR is rejected individually. `worker` processes the queued messages.
+Nothing is paid from a file that contains an error or a future-dated payment that the ledger cannot
+queue. Duplicates are detected here: a repeated message gets its original response again, and a
+different message with the same UETR is rejected individually. `worker` processes the messages.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, tzinfo
 from itertools import islice
@@ -90,13 +90,16 @@ class Intake:
         now_ms: Callable[[], int],
         zone: tzinfo,
         reused: Callable[[Sequence[Message]], Awaitable[Message | None]] | None = None,
+        accepts_early: Callable[[Message], Awaitable[bool]] | None = None,
     ) -> None:
         """Set up the intake.
 
         Args:
             zone: The time zone in which the network's days begin.
             reused: Checks the files that the store lacks against the ledger (`FileClaims.reused`).
+            accepts_early: Decides on a future-dated message (`PaymentProcessor.accepts_early`).
         """
+        self._accepts_early = accepts_early
         self._reused = reused
         self._database = database
         self._vault = vault
@@ -145,7 +148,8 @@ class Intake:
         messages = with_summaries(read_in_parts(pieces))
         legacy = LegacyOrders(self._database, self._known)
         now = datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
-        while some := await asyncio.to_thread(_next, messages, now):
+        while some := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
+            await self._validate(some, now)
             originals = await originals_of(self._database, (each.content for each in some))
             new = await asyncio.to_thread(rows_for, self._vault, some, originals)
             new, changed = await legacy.rekeyed(new, some)
@@ -164,6 +168,21 @@ class Intake:
                 ]
                 new = [each for each in new if each.key not in others]
             await self._database.write(store.add, taken.file, new, self._now_ms())
+
+    async def _validate(self, messages: Sequence[Message], now: datetime) -> None:
+        """Raise `_BadFile` at the first message that is invalid or too early."""
+        for message in messages:
+            reference = message.reference or ""
+            if message.faults:
+                fault = message.faults[0]
+                more = len(message.faults) - 1 + message.faults_more
+                sentence = str(fault) + (f" Further errors: {more}." if more else "")
+                raise _BadFile(FileRejection(reference, sentence, fault.element, message))
+            early = future_date_error(message, now)
+            if early and not (self._accepts_early and await self._accepts_early(message)):
+                raise _BadFile(
+                    FileRejection(reference, str(early), early.element, message, FUTURE_DATE)
+                )
 
     async def _known(self, keys: Iterable[bytes]) -> Known:
         """Return the stored messages with these keys.
@@ -219,20 +238,3 @@ def _is_recordable_duplicate(row: store.Row, taken: IntakeResult) -> bool:
     has one response.
     """
     return row.state is not State.CHECKED and len(taken.repeated) < REPEATED_MAX
-
-
-def _next(messages: Iterator[Message], now: datetime) -> list[Message]:
-    """Return the next batch of a file's messages, raising `_BadFile` at the first invalid one."""
-    some = list(islice(messages, MESSAGES_PER_TRANSACTION))
-    for message in some:
-        if message.faults:
-            fault = message.faults[0]
-            more = len(message.faults) - 1 + message.faults_more
-            sentence = str(fault) + (f" Further errors: {more}." if more else "")
-            raise _BadFile(FileRejection(message.reference or "", sentence, fault.element, message))
-        if early := future_date_error(message, now):
-            reference = message.reference or ""
-            raise _BadFile(
-                FileRejection(reference, str(early), early.element, message, FUTURE_DATE)
-            )
-    return some

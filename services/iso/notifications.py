@@ -128,7 +128,7 @@ class Notifier:
             if not is_reportable_asset(line.asset):
                 continue
             owner = sha256(network + line.account).hexdigest()[:6]
-            message_id = f"054-{line.place}-{owner}"
+            message_id = f"054-{entry.reference}-{owner}"
             report = Report(
                 SINGLE,
                 message_id,

@@ -15,6 +15,7 @@ from tallystick.network.iso20022.status_writer import Writer
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.versions import PAIN_001_2009, converted_from_2009
 from tallystick.network.iso20022.xml_writer import agent, branch, document, leaf, moment
+from tallystick.services.iso.execution_dates import dates_in
 from tallystick.services.iso.interbank.sender import DeliveryFailure
 from tallystick.services.iso.message_ids import derived_uetr, uetr_in
 
@@ -77,7 +78,7 @@ def pacs008_for_order(
         ),
         *said["PmtTpInf"],
         f'<IntrBkSttlmAmt Ccy="{currency}">{amount}</IntrBkSttlmAmt>',
-        leaf("IntrBkSttlmDt", came.date().isoformat()),
+        leaf("IntrBkSttlmDt", _settlement_date(order, came)),
         *said.get("ChrgBr", ["<ChrgBr>SLEV</ChrgBr>"]),
         agent("InstgAgt", by.agent),
         agent("InstdAgt", instructed) or _renamed(said["CdtrAgt"][0], "InstdAgt"),
@@ -90,6 +91,12 @@ def pacs008_for_order(
             "FF01", f"The order cannot be converted to a valid pacs.008: {made.faults[0]}"
         )
     return made
+
+
+def _settlement_date(order: Message, came: datetime) -> str:
+    """Return the day on which the order was received, or the later business date that it names."""
+    requested = [said[:10] for _, said in dates_in(order) if "T" not in said]
+    return max([came.date().isoformat(), *requested])
 
 
 def _elements_of(order: Message) -> Elements:

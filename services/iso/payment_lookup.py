@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from sqlalchemy import select, true
+from sqlalchemy import or_, select, true
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.projection.decoded_transactions import SEIZE
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import id_end
 
@@ -60,6 +61,7 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
             payments.id_end.in_([id_end(each) for each in ids]),
             payments.id.in_(ids),
             payments.status == int(Status.SETTLED),
+            payments.kind != SEIZE,  # its row has the holder as payer, but the sender's id
             true() if paid_by is None else payer.c.account == paid_by,
         )
         .order_by(payments.position.desc())
@@ -104,6 +106,7 @@ def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
             payments.id_end == id_end(id_),
             payments.id == id_,
             payer.c.account == account,
+            or_(payments.kind != SEIZE, payments.amount_minor.is_(None)),
             payments.reason.not_in([reason.number for reason in _LEAVE_THE_ID]),
         )
         .order_by(payments.status != int(Status.SETTLED), payments.position.desc())

@@ -12,86 +12,47 @@ signed bytes are in the database.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
-from typing import Final, Protocol
+from typing import Protocol
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import Writer
-from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, Return
+from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import OperationalError, broken
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.amounts import amount_of
+from tallystick.services.iso.amounts import currency_of
 from tallystick.services.iso.bank_codes import is_same_bank
 from tallystick.services.iso.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
     DuplicateCheck,
-    EarlierTransaction,
-    status_for_outcome,
 )
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundPayment
-from tallystick.services.iso.message_ids import keys_of
+from tallystick.services.iso.ledger_status import LedgerStatus
+from tallystick.services.iso.message_ids import is_payment_message, key_of
+from tallystick.services.iso.network_rules import QUEUES_LEVEL, NetworkRules
 from tallystick.services.iso.pacs008_builder import pacs008_for_order
-from tallystick.services.iso.payment_lookup import Booked
-from tallystick.services.iso.payment_signer import PaymentSigner
+from tallystick.services.iso.payment_routes import Paid, Report, Route, Routing, Verdicts
+from tallystick.services.iso.payment_signer import PaymentSigner, SigningTerms
 from tallystick.services.iso.payment_status import (
     BANK_UNREACHABLE,
-    HELD,
     OPEN,
-    OTHER_CONTENT,
-    REJECTED,
-    SETTLED,
-    TOO_LATE,
-    UNKNOWN_CURRENCY,
     Verdict,
-    refusal_in,
     refused,
 )
+from tallystick.services.iso.payment_submission import PaymentSubmitter
+from tallystick.services.iso.queue_terms import NOT_DUE
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.returns import Returns
 from tallystick.services.iso.screening import MessageScreening
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
-from tallystick.wallet.core.signed_transaction import Signed, unseal
-from tallystick.wallet.errors import NotAccepted, WalletError
-
-SUBMIT_TIMEOUT_S: Final = 30.0
-"""How long one submission waits for outcomes. Payments without one are retried later."""
-REPORT_INTERVAL_S: Final = 0.5
-"""Interval at which known outcomes are reported while others are still pending."""
-
-Paid = tuple[store.Row, Message]
-Verdicts = dict[int, Verdict]
-"""Payment statuses by row number."""
-Report = Callable[[Verdicts], None]
-
-_NOT_AUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
-"""A transaction that is rejected for one of these reasons does not use its id."""
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    """The destination of a payment: a ledger account and its bank."""
-
-    payee: AccountId
-    bank: int
-    """The payee's bank, which is this bank for an internal payment."""
-    instructed: Agent | None = None
-    """For a customer's order, the bank that is paid."""
-    creditor_agent: Agent | None = None
-    """The payee's bank according to the directory, for a customer's order that does not name it."""
-    original: Booked | None = None
-    """For a return, the payment that is returned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,15 +63,8 @@ class RoutedPayment:
     message: Message
     amount: Amount
     route: Route
+    terms: SigningTerms
     root: bytes = ZERO
-
-
-class Routing(Protocol):
-    """Determines the destination of payments."""
-
-    async def routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
-        """Return each payment's route, or the status that explains why it has none."""
-        ...
 
 
 class PaymentMessageSender(Protocol):
@@ -131,6 +85,7 @@ class Ledger:
     returns: Returns
     signing: PaymentSigner
     claims: FileClaims
+    rules: NetworkRules
 
 
 class PaymentProcessor:
@@ -160,12 +115,14 @@ class PaymentProcessor:
         self._ledger = ledger
         self._wallet = ledger.wallet
         self._database = database
-        self._routing = routing
+        self._statuses = LedgerStatus(ledger.wallet, ledger.before, database, routing)
+        self._submitter = PaymentSubmitter(
+            ledger.wallet, ledger.before, ledger.refusals, self._statuses, database, give_up_ms
+        )
         self._handing = handing
         self._own_bank = bank
         self._by = by
         self._zone = zone
-        self._give_up_ms = give_up_ms
         self._screening = screening
 
     async def pay(self, payments: Sequence[Paid]) -> AsyncGenerator[Verdicts, None]:
@@ -176,7 +133,7 @@ class PaymentProcessor:
         """
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         asked_ms = self._wallet.now_ms()
-        used = await self._lookup(payments)
+        used = await self._statuses.lookup(payments)
         known, fresh, signed = [], [], []
         for row, message in payments:
             earlier = used.get(row.key)
@@ -190,16 +147,17 @@ class PaymentProcessor:
             else:
                 signed.append((row, message))
         if known:
-            yield await self._verdicts(known, used)
+            yield await self._statuses.verdicts(known, used)
         if blocked := await self._ledger.claims.claim(fresh):
             yield blocked
-        by_bank, refusals = await self._routed([it for it in fresh if it[0].number not in blocked])
+        fresh = [it for it in fresh if it[0].number not in blocked]
+        by_bank, refusals = await self._routed(fresh, asked_ms)
         reports = asyncio.Queue[Verdicts | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
         jobs = [self._pay_to(bank, some, asked_ms, report) for bank, some in by_bank.items()]
         jobs.append(self._refuse(refusals, asked_ms, report))
-        jobs.append(self._submit(signed, report, is_repeat=True))
+        jobs.append(self._submitter.submit(signed, report, is_repeat=True))
         running = asyncio.create_task(_run_all(jobs))
         running.add_done_callback(lambda _: reports.put_nowait(None))
         try:
@@ -212,8 +170,8 @@ class PaymentProcessor:
     async def status(self, payment: Paid) -> Verdict | None:
         """Return a payment's status on the ledger, or None if its id is unused."""
         row, _ = payment
-        used = await self._lookup([payment])
-        return (await self._verdicts([payment], used))[row.number] if used else None
+        used = await self._statuses.lookup([payment])
+        return (await self._statuses.verdicts([payment], used))[row.number] if used else None
 
     async def close_ids(self, refusals: Mapping[bytes, Verdict]) -> set[bytes]:
         """Record a rejection on the ledger for each payment id that is still unused, so that it can
@@ -222,88 +180,45 @@ class PaymentProcessor:
         used = await self._ledger.refusals.refuse(refusals)
         return {id_ for id_, earlier in used.items() if not earlier.is_unknown}
 
-    async def _lookup(self, payments: Sequence[Paid]) -> dict[bytes, EarlierTransaction]:
-        """Look up the ledger transactions that have already used these payments' ids, and return
-        them by each payment's database key.
+    async def accepts_early(self, message: Message) -> bool:
+        """Return whether to accept a future-dated message, instead of rejecting its file.
 
-        Earlier releases derived another id from an order without a UETR. That id counts too, unless
-        the database has a message under it, which is then a different order.
+        It is accepted if the ledger can queue it. It is also accepted if it may have been queued
+        before, because the rejection would tell the sender that nothing was paid.
+
+        Raises:
+            OperationalError: The nodes cannot be reached, so neither is known.
         """
-        aliases = {
-            (row.key, alias)
-            for row, message in payments
-            if message.order
-            for alias in keys_of(message)
-            if alias != row.key
-        }
-        others = {alias for _, alias in aliases}
-        if others:
-            others -= (await self._database.read(store.found, others)).keys()
-        keys = {row.key for row, _ in payments}
-        found = await self._ledger.before.among([*keys, *others])
-        used = {key: found[key] for key in keys if key in found}
-        for key, alias in aliases:
-            is_open = key not in used or used[key].verdict.status == REJECTED
-            if is_open and alias in others and alias in found:
-                used[key] = found[alias]
-        return used
+        ledger = self._ledger
+        if (await ledger.rules.current()).level < QUEUES_LEVEL:
+            return False
+        if not is_payment_message(message):  # the summary of orders that have been accepted
+            return True
+        now_ms = self._wallet.now_ms()
+        if await ledger.signing.terms_for(message, currency_of(message), now_ms) is not NOT_DUE:
+            return True
+        key = key_of(message)
+        if await self._database.read(store.found, [key]):
+            return True
+        earlier = (await ledger.before.among([key])).get(key)
+        if earlier is not None and earlier.is_unknown:
+            raise OperationalError(f"cannot check a future-dated payment: {earlier.verdict.text}")
+        return earlier is not None
 
     def _has_our_signature(self, raw: bytes) -> bool:
         """Return whether a stored transaction was signed with the gateway's current key."""
         signer = self._wallet.signer
         return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
 
-    async def _verdicts(
-        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
-    ) -> Verdicts:
-        """Determine the status of each payment from the ledger transaction that has already used
-        its id.
-        """
-        verdicts: Verdicts = {}
-        unsigned = []
-        for row, message in payments:
-            earlier = used[row.key]
-            if earlier.is_unknown or refusal_in(earlier.note):
-                verdicts[row.number] = earlier.verdict
-            elif row.signed is not None:
-                verdicts[row.number] = _status_from_earlier(earlier, *_money_in(row.signed))
-            else:
-                unsigned.append((row, message))
-        for row, _, route, amount in await self._resolved(unsigned):
-            payee = route.payee if isinstance(route, Route) else None
-            verdicts[row.number] = _status_from_earlier(used[row.key], amount, payee)
-        return verdicts
-
-    async def _resolved(
-        self, payments: Sequence[Paid]
-    ) -> list[tuple[store.Row, Message, Route | Verdict, Amount | Verdict]]:
-        """Return each payment with its destination account and its amount in the ledger's minor
-        units. If a currency is unknown, the ledger's asset list is reloaded first.
-        """
-        if not payments:
-            return []
-        wallet, messages = self._wallet, [message for _, message in payments]
-        amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
-        if any(isinstance(it, Verdict) and it.reason == UNKNOWN_CURRENCY for it in amounts):
-            try:
-                await wallet.learn_assets()
-            except WalletError as error:
-                raise OperationalError(
-                    f"cannot read the list of assets (currencies) from the ledger: {error.sentence}"
-                ) from None
-            amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
-        routes = await self._routing.routes(messages)
-        return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
-
     async def _routed(
-        self, fresh: Sequence[Paid]
+        self, fresh: Sequence[Paid], asked_ms: int
     ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[Paid, Verdict]]]:
         """Return the payable messages grouped by the payee's bank, and the statuses of the
         others.
         """
         by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
         others = []
-        for row, message, route, amount in await self._resolved(fresh):
+        for row, message, route, amount in await self._statuses.resolved(fresh):
             if not _is_instructed_by(message, self._by):
                 why = refused(
                     "AGNT",
@@ -316,11 +231,12 @@ class PaymentProcessor:
             elif route.payee == self._wallet.account:
                 why = refused("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:
-                by_bank[route.bank].append(RoutedPayment(row, message, amount, route))
-                continue
+                terms = await self._ledger.signing.terms_for(message, amount.currency, asked_ms)
+                if isinstance(terms, SigningTerms):
+                    by_bank[route.bank].append(RoutedPayment(row, message, amount, route, terms))
+                    continue
+                why = terms
             others.append(((row, message), why))
-        if by_bank:
-            await self._ledger.signing.check_level()
         return by_bank, others
 
     async def _refuse(
@@ -332,18 +248,18 @@ class PaymentProcessor:
         used = await self._ledger.refusals.record(
             {row.key: why for (row, _), why in final}, asked_ms
         )
-        report(await self._verdicts([paid for paid, _ in final], used))
+        report(await self._statuses.verdicts([paid for paid, _ in final], used))
 
     async def _pay_to(
         self, bank: int, sendings: Sequence[RoutedPayment], asked_ms: int, report: Report
     ) -> None:
         """Screen, send, sign, store and submit new payments to one bank."""
         ready, stopped = await self._reserved(sendings)
-        until_ms = asked_ms + self._ledger.signing.validity_ms
+        until_ms = max(each.terms.until_ms for each in sendings)
         messages = [(each.row, each.message) for each in ready]
         await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
         if self._handing is not None and bank != self._own_bank and ready:
-            roots = await self._hand(self._handing, bank, ready, until_ms)
+            roots = await self._hand(self._handing, bank, ready)
             handed = list(zip(ready, roots, strict=True))
             ready = [replace(each, root=root) for each, root in handed if isinstance(root, bytes)]
             stopped += [
@@ -351,14 +267,16 @@ class PaymentProcessor:
                 for each, why in handed
                 if isinstance(why, DeliveryFailure)
             ]
-        raws = await asyncio.to_thread(self._signed, ready, asked_ms)
+        raws = await asyncio.to_thread(self._signed, ready)
         gone = await self._database.keep(store.sign, raws) if raws else set()
         signed = [
             (replace(each.row, signed=raws[each.row.number]), each.message)
             for each in ready
             if each.row.number not in gone
         ]
-        await _run_all([self._refuse(stopped, asked_ms, report), self._submit(signed, report)])
+        await _run_all(
+            [self._refuse(stopped, asked_ms, report), self._submitter.submit(signed, report)]
+        )
 
     async def _reserved(
         self, sendings: Sequence[RoutedPayment]
@@ -381,11 +299,7 @@ class PaymentProcessor:
         return ready, stopped
 
     async def _hand(
-        self,
-        handing: PaymentMessageSender,
-        bank: int,
-        sendings: Sequence[RoutedPayment],
-        until_ms: int,
+        self, handing: PaymentMessageSender, bank: int, sendings: Sequence[RoutedPayment]
     ) -> list[bytes | DeliveryFailure]:
         """Send the payments' ISO 20022 messages to the payee's bank. For each, return the hash
         commitment to include in the ledger payment, or why delivery failed.
@@ -398,7 +312,7 @@ class PaymentProcessor:
                 each.route.payee,
                 each.amount.currency,
                 each.amount.minor,
-                until_ms,
+                each.terms.until_ms,
                 message,
             )
             for each, message in zip(sendings, messages, strict=True)
@@ -423,7 +337,7 @@ class PaymentProcessor:
         """Return the status of a payment whose message was not delivered to the payee's bank."""
         if why.is_final:
             return refused(why.code, why.sentence)
-        if self._is_late(row):
+        if self._submitter.is_late(row):
             return refused(
                 BANK_UNREACHABLE, f"The payee's bank could not be reached: {why.sentence}"
             )
@@ -431,80 +345,13 @@ class PaymentProcessor:
             OPEN, None, f"The payee's bank has not accepted the message yet: {why.sentence}"
         )
 
-    def _signed(self, sendings: Sequence[RoutedPayment], now_ms: int) -> dict[int, bytes]:
+    def _signed(self, sendings: Sequence[RoutedPayment]) -> dict[int, bytes]:
         """Sign payments, and return their bytes by row number."""
         sign = self._ledger.signing.sign
         return {
-            it.row.number: sign(it.row.key, it.route.payee, it.amount, it.root, now_ms).raw
+            it.row.number: sign(it.row.key, it.route.payee, it.amount, it.root, it.terms).raw
             for it in sendings
         }
-
-    async def _submit(
-        self, payments: Sequence[Paid], report: Report, is_repeat: bool = False
-    ) -> None:
-        """Submit stored, signed payments, and report each outcome as soon as it is known."""
-        if not payments:
-            return
-        signed = await asyncio.to_thread(self._unsealed, payments)
-        ends: dict[int, ReceiptOutcome | WalletError] = {}
-        sending = asyncio.create_task(
-            self._wallet.submit_many(
-                signed,
-                sent_before=frozenset(range(len(signed)) if is_repeat else ()),
-                timeout_s=SUBMIT_TIMEOUT_S,
-                ended=ends.__setitem__,
-                wait="ordered",
-            )
-        )
-        try:
-            while ends or not sending.done():
-                await asyncio.wait([sending], timeout=REPORT_INTERVAL_S)
-                some = [(payments[position], end) for position, end in ends.items()]
-                ends.clear()
-                report(await self._outcomes(some))
-            sending.result()
-        finally:
-            sending.cancel()
-
-    def _unsealed(self, payments: Sequence[Paid]) -> list[Signed]:
-        return [unseal(row.signed or b"", self._wallet.digester) for row, _ in payments]
-
-    async def _outcomes(
-        self, ends: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
-    ) -> Verdicts:
-        """Convert the results of submitted transactions to payment statuses."""
-        verdicts: Verdicts = {}
-        taken, abandoned = [], []
-        for paid, end in ends:
-            row, _ = paid
-            reason = end.reason if isinstance(end, Rejected) else None
-            is_void = reason in _NOT_AUTHORISED or (isinstance(end, Expired) and not end.receipt)
-            if (is_void or isinstance(end, NotAccepted)) and self._is_late(row):
-                abandoned.append(paid)
-            elif isinstance(end, Held):
-                verdicts[row.number] = HELD
-            elif isinstance(end, WalletError):
-                text = f"The outcome is not known yet: {end.sentence}"
-                verdicts[row.number] = Verdict(OPEN, None, text)
-            elif is_void:
-                now_ms = self._wallet.now_ms()
-                await self._database.keep(store.unsign, row.number, row.signed or b"", now_ms)
-                text = (
-                    "The ledger did not execute the payment. It will be signed and submitted again."
-                )
-                verdicts[row.number] = Verdict(OPEN, None, text)
-            elif reason is RejectReason.ID_TAKEN:
-                taken.append(paid)
-            else:
-                verdicts[row.number] = status_for_outcome(end)
-        too_late = refused(TOO_LATE, "The payment did not reach the ledger in time.")
-        used = await self._ledger.refusals.refuse({row.key: too_late for row, _ in abandoned})
-        used |= await self._ledger.before.among([row.key for row, _ in taken])
-        shown = [paid for paid in (*abandoned, *taken) if paid[0].key in used]
-        return verdicts | await self._verdicts(shown, used)
-
-    def _is_late(self, row: store.Row) -> bool:
-        return self._wallet.now_ms() - row.came_ms > self._give_up_ms
 
 
 async def _run_all(jobs: Sequence[Coroutine[object, object, None]]) -> None:
@@ -512,41 +359,6 @@ async def _run_all(jobs: Sequence[Coroutine[object, object, None]]) -> None:
     for end in await asyncio.gather(*jobs, return_exceptions=True):
         if isinstance(end, BaseException):
             raise end
-
-
-def _money_in(raw: bytes) -> tuple[Amount, bytes]:
-    """Return the amount and the payee of a signed payment."""
-    signed = decode(raw)
-    if not isinstance(signed, MovesMoney):
-        broken("the store holds signed bytes that are not a payment")
-    return Amount(signed.asset, signed.amount_minor), signed.creditor
-
-
-def _status_from_earlier(
-    earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
-) -> Verdict:
-    """Return the status to report for a message whose payment id an earlier ledger payment has
-    already used.
-
-    The payee directory may have changed since, so a different payee does not prove that it was a
-    different payment.
-    """
-    if not earlier.verdict.is_final:
-        return earlier.verdict
-    asked = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
-    if asked != (earlier.asset, earlier.amount_minor):
-        return refused(
-            OTHER_CONTENT,
-            "This UETR was already used for a different payment, which is not affected.",
-        )
-    if payee == earlier.payee or earlier.verdict.status != SETTLED:
-        return earlier.verdict
-    account = (earlier.payee or b"").hex()
-    text = (
-        f"Do not pay again: this UETR and amount have settled to {account}. The payee directory "
-        "does not list that account for this payee."
-    )
-    return Verdict(OPEN, None, text)
 
 
 def _is_instructed_by(message: Message, by: Writer) -> bool:

@@ -1,85 +1,120 @@
-"""Builds and signs the ledger transaction for a payment. Depending on the configuration, the
-transaction allows the network to hold the payment for review.
+"""Builds and signs the ledger transaction for a payment.
+
+| Condition | Transaction |
+|---|---|
+| protocol level 6 and a settlement account | an `Instruction` that may be queued |
+| `may_wait` and protocol level 3 | a `Payment`, which may be held for review |
+| otherwise | a `Transfer` |
+
+All three use the payment's id, so the ledger executes at most one of them.
 """
 
-import time
-from typing import Final
+from dataclasses import dataclass
+from datetime import datetime, tzinfo
 
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.transactions import Payment, Priority, Transfer
+from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.iso.execution_dates import future_date_error
+from tallystick.services.iso.network_rules import HOLDS_LEVEL, NetworkRules
+from tallystick.services.iso.payment_status import Verdict
+from tallystick.services.iso.queue_terms import NOT_DUE, WAIT_MS_MAX, QueueTerms, queue_terms
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.hold_builder import CLOCK_MS
+from tallystick.wallet.core.instruction_builder import instruction
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import envelope_of
-from tallystick.wallet.errors import WalletError
-
-HOLDS_LEVEL: Final = 3
-"""The first protocol level at which a payment can be held."""
-LEVEL_KNOWN_S: Final = 60.0
-"""How long a lower protocol level is cached before the nodes are queried again."""
-HOLD_MS_MAX: Final = 7 * 24 * 3_600_000
-"""Other banks' gateways keep the message of an unsettled payment for at most eight days."""
 
 
 def longest_hold_ms(max_validity_ms: int) -> int:
     """Return the longest time for which a payment may be held on a network, allowing for clock
     skew.
     """
-    return min(HOLD_MS_MAX, max(max_validity_ms - CLOCK_MS, max_validity_ms // 2))
+    return min(WAIT_MS_MAX, max(max_validity_ms - CLOCK_MS, max_validity_ms // 2))
 
 
+@dataclass(frozen=True, slots=True)
+class SigningTerms:
+    """How one payment will be signed. It is fixed before the payee's bank is told the deadline."""
+
+    now_ms: int
+    valid_for_ms: int
+    may_hold: bool
+    queue: QueueTerms | None = None
+
+    @property
+    def until_ms(self) -> int:
+        """The latest time at which the payment can settle."""
+        return max(self.now_ms + self.valid_for_ms, self.queue.settle_by_ms if self.queue else 0)
+
+
+@dataclass(frozen=True, slots=True)
 class PaymentSigner:
     """Signs the payments of one account."""
 
-    def __init__(self, wallet: Wallet, valid_for_ms: int, hold_for_ms: int | None) -> None:
-        """Set up the signer. `hold_for_ms` is how long a payment may be held, or None to disable
-        holds.
-        """
-        self._wallet = wallet
-        self._valid_for_ms = valid_for_ms
-        self._hold_for_ms = hold_for_ms
-        self._active_hold_ms: int | None = None
-        """`hold_for_ms`, once the network is known to support holds."""
-        self._level_s = float("-inf")
+    wallet: Wallet
+    rules: NetworkRules
+    zone: tzinfo
+    """The time zone in which the network's days begin."""
+    valid_for_ms: int
+    hold_for_ms: int | None
+    """How long a payment may be held, or None to disable holds."""
+    queue_for_ms: int
+    """How long a payment may be queued. An instruction has only one deadline, so `hold_for_ms`
+    applies instead if it is set.
+    """
 
-    @property
-    def validity_ms(self) -> int:
-        """How long a payment that is signed now remains valid."""
-        return self._active_hold_ms or self._valid_for_ms
-
-    async def check_level(self) -> None:
-        """Check the network's protocol level. Once it supports holding payments for review, start
-        signing payments that may be held.
+    async def terms_for(self, message: Message, asset: str, now_ms: int) -> SigningTerms | Verdict:
+        """Return how to sign a payment at `now_ms`, or why it cannot be signed.
 
         Raises:
-            OperationalError: The protocol level matters, and no node reports it.
+            OperationalError: The protocol level or the calendar cannot be read.
         """
-        is_settled = self._active_hold_ms == self._hold_for_ms
-        if is_settled or time.monotonic() - self._level_s < LEVEL_KNOWN_S:
-            return
-        try:
-            found = await self._wallet.level()
-        except WalletError as error:
-            raise OperationalError(f"cannot read the protocol level: {error.sentence}") from None
-        if all(node.error is not None for node in found.nodes):
-            raise OperationalError("cannot read the protocol level: no node responds")
-        self._level_s = time.monotonic()
-        if found.level >= HOLDS_LEVEL:
-            self._active_hold_ms = self._hold_for_ms
+        allowed = await self.rules.current()
+        now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
+        hold_ms = self.hold_for_ms if allowed.level >= HOLDS_LEVEL else None
+        if allowed.may_queue:
+            calendar = await self.rules.calendar(asset)
+            queue = queue_terms(message, now, calendar, hold_ms or self.queue_for_ms)
+            if isinstance(queue, Verdict):
+                return queue
+            return SigningTerms(now_ms, self.valid_for_ms, hold_ms is not None, queue)
+        if future_date_error(message, now):  # accepted while the account could still queue
+            return NOT_DUE
+        return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
 
     def sign(
-        self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, now_ms: int
+        self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, terms: SigningTerms
     ) -> Signed:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
         message.
         """
-        wallet = self._wallet
-        common = wallet.terms, wallet.account, PaymentId(id_), now_ms, self.validity_ms
-        money = payee, amount.currency, amount.minor
-        if self._active_hold_ms is None:
+        wallet, money = self.wallet, (payee, amount.currency, amount.minor)
+        if (queue := terms.queue) is not None:
+            options = InstructionOption.MAY_QUEUE
+            if queue.is_for_customer:
+                options |= InstructionOption.FOR_CUSTOMER
+            if terms.may_hold:
+                options |= InstructionOption.MAY_HOLD
+            draft = instruction(
+                wallet.terms,
+                [Leg(wallet.account, *money)],
+                account=wallet.account,
+                id=PaymentId(id_),
+                now_ms=terms.now_ms,
+                valid_for_ms=terms.valid_for_ms,
+                settle_by_ms=queue.settle_by_ms,
+                request=root,
+                options=options,
+                priority=queue.priority,
+                earliest_ms=queue.earliest_ms,
+            )
+            return wallet.sign(draft)
+        common = wallet.terms, wallet.account, PaymentId(id_), terms.now_ms, terms.valid_for_ms
+        if not terms.may_hold:
             return wallet.sign(Transfer(*envelope_of(*common, root), *money))
         envelope = envelope_of(*common, ZERO)
         return wallet.sign(Payment(*envelope, *money, int(Priority.NORMAL), request=root))

@@ -17,6 +17,7 @@ OTHER_CONTENT: Final = "AM05"
 UNKNOWN_CURRENCY: Final = "AM03"
 TOO_LATE: Final = "AB03"
 """Settlement was aborted because it timed out."""
+AFTER_CUTOFF: Final = "TM01"
 BANK_UNREACHABLE: Final = "AB08"
 """The payee's bank could not be reached."""
 
@@ -32,15 +33,23 @@ class Verdict:
     settled_ms: int | None = None
     entry: str | None = None
     """The reference of the payment's entry in account reports."""
-    is_held: bool = False
-    """The ledger holds the payment for manual review."""
+    is_waiting: bool = False
+    """The payment is on the ledger, where it is held for review or queued."""
 
     @property
     def is_final(self) -> bool:
         return self.status != OPEN
 
 
-HELD: Final = Verdict(OPEN, None, "The payment is held for manual review.", is_held=True)
+HELD: Final = Verdict(OPEN, None, "The payment is held for manual review.", is_waiting=True)
+_WAITING: Final[dict[RejectReason | None, str]] = {
+    RejectReason.INSUFFICIENT_FUNDS: "The payment is queued until the account has enough funds.",
+    RejectReason.AWAITING_EARLIEST_TIME: RejectReason.AWAITING_EARLIEST_TIME.sentence,
+    RejectReason.BEHIND_IN_QUEUE: RejectReason.BEHIND_IN_QUEUE.sentence,
+    RejectReason.AWAITING_CAPTURE: RejectReason.AWAITING_CAPTURE.sentence,
+    RejectReason.AWAITING_COUNTERPARTY: RejectReason.AWAITING_COUNTERPARTY.sentence,
+}
+"""The explanation of each pending state other than a review."""
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
 
 _REFUSAL: Final = b"refused:"
@@ -64,7 +73,29 @@ _CODES: Final = {
     RejectReason.DENIED: "FR01",
     RejectReason.CANCELLED: "DS02",
     RejectReason.NOBODY_DECIDED: TOO_LATE,
+    # "Reason not specified". A regulatory or blocked-account code would tip off the customer.
+    RejectReason.DECLINED: "MS03",
+    RejectReason.LIMIT_EXCEEDED: "AM14",
+    RejectReason.REVOKED: "DS02",
+    RejectReason.NOT_FUNDED: "AM04",
+    RejectReason.QUEUE_FULL: "QUEUE_FULL",  # proprietary: the ISO code list has none for this
+    RejectReason.AFTER_CUSTOMER_CUTOFF: AFTER_CUTOFF,
+    RejectReason.AFTER_INTERBANK_CUTOFF: AFTER_CUTOFF,
+    RejectReason.BUSINESS_DAY_CLOSED: AFTER_CUTOFF,
+    RejectReason.UNSETTLED_AT_CLOSE: "ED05",
+    RejectReason.NOT_A_SETTLEMENT_ACCOUNT: "AG01",
 }
+
+
+def waiting(reason: RejectReason | None) -> Verdict:
+    """Return the PDNG status for a payment that is pending on the ledger for `reason`."""
+    text = _WAITING.get(reason)
+    return HELD if text is None else Verdict(OPEN, None, text, is_waiting=True)
+
+
+def expired(reason: RejectReason) -> Verdict:
+    """Return the RJCT status for a payment that has expired on the ledger for `reason`."""
+    return Verdict(REJECTED, _CODES.get(reason, TOO_LATE), reason.sentence)
 
 
 def rejected(reason: RejectReason) -> Verdict:

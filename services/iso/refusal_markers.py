@@ -91,13 +91,16 @@ class Refusals:
     async def cancel(self, id_: bytes) -> EarlierTransaction:
         """Cancel a payment unless it has already settled, and return the ledger transaction that
         determines its status.
+
+        The status is always read from the payment's own outcome, because a held or queued payment
+        can settle just before its cancellation is executed.
         """
         wallet = self._wallet
         earlier = (await self.refuse({id_: RECALLED}))[id_]
-        if not earlier.verdict.is_held:
+        if not earlier.verdict.is_waiting:
             return earlier
-        with suppress(WalletError):  # the lookup below reports whether it is still held
-            held = await wallet.resolve(wallet.account, PaymentId(id_))
+        with suppress(WalletError):  # the lookup below reports whether it is still pending
+            held = earlier.interim or await wallet.resolve(wallet.account, PaymentId(id_))
             if isinstance(held, Interim):
                 await wallet.cancel(held, timeout_s=RECORD_S)
         return (await self._before.among([id_])).get(id_, earlier)

@@ -7,8 +7,8 @@ id was derived from one.
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
-from typing import NamedTuple, Protocol
+from datetime import date, datetime
+from typing import Final, NamedTuple, Protocol
 from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, select
@@ -18,15 +18,20 @@ from tallystick.network.iso20022.entry_details import Details, details_of
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
 from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.proofs.receipts import Cause
+from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
+from tallystick.services.books.queries.business_dates import assets_with_calendar, business_date
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line
 from tallystick.services.iso.account_ids import short_account_number
 from tallystick.services.iso.booked_balances import booked_minor
 
+_NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
+
 
 class ReportedPayment(NamedTuple):
-    """A payment that has settled."""
+    """The payment behind an entry."""
 
     id: bytes
     """The 32-byte payment id, which is unique per payer account."""
@@ -135,28 +140,68 @@ def sides_of(
 
 
 def entries_of(
-    look: ReadSnapshot, known: ReportDataSource, lines: Sequence[Line], zone: ZoneInfo
+    look: ReadSnapshot,
+    known: ReportDataSource,
+    lines: Sequence[Line],
+    zone: ZoneInfo,
+    day: date | None = None,
 ) -> list[Booked]:
-    """Convert history lines to entries, in order, skipping lines that change no booked balance."""
+    """Convert history lines to entries, in order, skipping lines that change no booked balance.
+
+    `day` is the business date of all the lines, if the caller knows it.
+    """
     booked = [(line, minor) for line in lines if (minor := booked_minor(line))]
-    people = {line.account for line, _ in booked}
-    sides = sides_of(look, known, people | {line.other.account for line, _ in booked if line.other})
-    payments = {paid for line, minor in booked if (paid := _paid(line, minor, sides)) is not None}
+    dated = assets_with_calendar(look) if booked and day is None else frozenset()
+    blocks = {(it.asset.code, it.place.height) for it, _ in booked if it.asset.code in dated}
+    dates = {block: business_date(look, *block, zone) for block in blocks}
+    found = []
+    for each in described(look, known, booked, zone):
+        on = day or dates.get((each.line.asset.code, each.line.place.height))
+        found.append(
+            each if on is None else replace(each, entry=replace(each.entry, business_date=on))
+        )
+    return found
+
+
+def described(
+    look: ReadSnapshot, known: ReportDataSource, amounts: Sequence[tuple[Line, int]], zone: ZoneInfo
+) -> list[Booked]:
+    """Return an entry for each line and its signed amount, with the details of its payment."""
+    people = {line.account for line, _ in amounts}
+    sides = sides_of(look, known, people | {it.other.account for it, _ in amounts if it.other})
+    payments = {paid for line, minor in amounts if (paid := _paid(line, minor, sides)) is not None}
     messages = known.messages(look.connection, payments)
     found = []
-    for line, minor in booked:
+    for line, minor in amounts:
         details, paid = _from_ledger(line, minor, sides), _paid(line, minor, sides)
         told = None if paid is None else messages.get(paid)
         if told is not None:
             details = _completed(details_of(*told), details)
-        entry = Entry(str(line.place), minor, moment_at(line.time_ms, zone), details)
+        at = moment_at(line.time_ms, zone)
+        entry = Entry(_reference(line), minor, at, details, note=_note(line))
         found.append(Booked(line, sides[line.account], entry))
     return found
 
 
+def _reference(line: Line) -> str:
+    """Return an entry's reference. The legs of a payment share one ledger position."""
+    leg = 0 if line.detail is None else line.detail.leg
+    return f"{line.place}-{leg}" if leg else str(line.place)
+
+
+def _kind(line: Line) -> int | None:
+    return None if line.detail is None else line.detail.kind
+
+
+def _note(line: Line) -> str | None:
+    if _kind(line) == INSTRUCTION and line.cause == Cause.POSTED:
+        return "Capture of an authorization"
+    return _NOTES.get(_kind(line))
+
+
 def _paid(line: Line, minor: int, sides: Mapping[bytes, Side]) -> ReportedPayment | None:
-    """Return the payment behind an entry, or None for an issuance, which has no payer."""
-    if line.other is None:
+    """Return the payment behind an entry, or None for an issuance, redemption or seizure."""
+    if line.other is None or _kind(line) == SEIZE:
         return None
     own = line.account, sides[line.account].participant
     other = line.other.account, line.other.participant
@@ -168,7 +213,8 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
     own = sides[line.account]
     other = None if line.other is None else sides.get(line.other.account)
     debtor, creditor = (own, other) if minor < 0 else (other, own)
-    if other is None:
+    is_seizure = _kind(line) == SEIZE
+    if other is None or is_seizure:
         family = "OTHR"
     elif line.refunds is not None:
         family = "RRTN"
@@ -176,8 +222,11 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
         family = "BOOK" if own.participant == other.participant else "DMCT"
     reference = line.reference or ""
     is_id = len(reference) <= 35
+    # This links the legs of a split, and an authorization with its capture.
+    shared = line.id[16:].hex() if _kind(line) == INSTRUCTION else None
+    uetr = None if is_seizure else uetr_of(line.id)
     return Details(
-        PaymentIds(None, reference if is_id else None, None, uetr_of(line.id)),
+        PaymentIds(None, reference if is_id else None, shared, uetr),
         debtor_account=None if debtor is None else debtor.account,
         debtor_agent=None if debtor is None else debtor.bank,
         creditor_account=None if creditor is None else creditor.account,

@@ -4,7 +4,7 @@ Only this bank's accounts are reported. A request without an account refers to t
 account. `account_reports` produces the content.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from hashlib import sha256
@@ -17,7 +17,6 @@ from tallystick.network.iso20022.values import Account, AskedReport, ReportReque
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.periods import day_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.account_ids import parse_short_account_number, short_account_number
 from tallystick.services.iso.account_reports import Reporter, ReportFile
@@ -43,12 +42,12 @@ class _Declined(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Found:
-    """A validated report request: the report type, the account and the range of days."""
+    """A validated report request: the report type, the account and the days."""
 
     name: str
     account: bytes
-    first: date
-    last: date
+    days: Sequence[date | None]
+    """None stands for each currency's latest day."""
 
 
 async def requested_reports(
@@ -65,13 +64,11 @@ async def requested_reports(
         place = f"AcctRptgReq/RptgReq[{number}]"
         try:
             found = await reporter.books.ask(_validated_request, reporter, wish)
-            day = found.first
-            while day <= found.last:
+            for day in found.days:
                 async for file in reporter.day(
                     found.name, found.account, day, now, asked, about.header
                 ):
                     yield file
-                day += timedelta(days=1)
         except _Declined as why:
             yield _refusal(
                 reporter.by, about, number, why.code, why.sentence, f"{place}/{why.element}", now
@@ -97,10 +94,11 @@ def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport
         raise _Declined(
             "NARR", f"{wish.message_name} is not supported. Request one of {known}.", "ReqdMsgNmId"
         )
-    today = day_of(look.as_of.time_ms, reporter.zone)
-    newest = today - timedelta(days=1) if name == CLOSED_DAY else today
-    first = wish.first_day or newest
-    last = min(wish.last_day or (newest if wish.first_day else first), newest)
+    account = _account(look, reporter, wish.account)
+    if wish.first_day is None:
+        return _Found(name, account, [None])
+    newest = reporter.latest_date(look, name, account)
+    first, last = wish.first_day, min(wish.last_day or newest, newest)
     if first > newest:
         what = "has not ended" if name == CLOSED_DAY else "has not started"
         raise _Declined(
@@ -112,7 +110,9 @@ def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport
         raise _Declined(
             "DT01", f"The period is longer than the limit of {DAYS_MAX} days.", "RptgPrd"
         )
-    return _Found(name, _account(look, reporter, wish.account), first, last)
+    return _Found(
+        name, account, [first + timedelta(days=n) for n in range((last - first).days + 1)]
+    )
 
 
 def _account(look: ReadSnapshot, reporter: Reporter, asked: Account | None) -> bytes:

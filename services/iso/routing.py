@@ -26,7 +26,7 @@ from tallystick.services.iso.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.data_subjects import code_of
 from tallystick.services.iso.message_ids import payment_id
 from tallystick.services.iso.payment_lookup import settled
-from tallystick.services.iso.payment_processor import Route
+from tallystick.services.iso.payment_routes import Route
 from tallystick.services.iso.payment_status import OPEN, Verdict, refused
 from tallystick.services.personal_data.identifiers import iban_mark, number_mark
 from tallystick.services.personal_data.payee_directory import find

@@ -51,14 +51,17 @@ from tallystick.services.iso.inquiries import InquiryHandler
 from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.composition import GatewayFiles, open_interbank
+from tallystick.services.iso.interbank.handovers import Handovers
 from tallystick.services.iso.interbank.inbound_delivery import InboundDelivery
 from tallystick.services.iso.message_lookup import StoredMessages
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
+from tallystick.services.iso.network_rules import NetworkRules
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox
 from tallystick.services.iso.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment_signer import PaymentSigner, longest_hold_ms
+from tallystick.services.iso.pending_watch import PendingWatch
 from tallystick.services.iso.refusal_markers import Refusals
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.returns import Returns
@@ -98,6 +101,8 @@ class RunningGateway:
     notifier: Notifier | None
     server: ApiServer
     monitor: Monitor
+    rules: NetworkRules
+    pending: PendingWatch
 
 
 def run_gateway(config: IsoConfig, source: Path, ready: Callable[[str], None]) -> int:
@@ -132,7 +137,15 @@ async def _serve(config: IsoConfig, source: Path, ready: Callable[[str], None]) 
             address = str(HostPort(listen.host, await hub.server.start(listen.host, listen.port)))
         tune_collector()
         ready(address)
-        parts = hub.working, hub.inbox, hub.arriving, hub.notifier, hub.monitor
+        parts = (
+            hub.working,
+            hub.inbox,
+            hub.arriving,
+            hub.notifier,
+            hub.monitor,
+            hub.rules,
+            hub.pending,
+        )
         tasks = [asyncio.create_task(each.run()) for each in parts if each is not None]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -156,8 +169,8 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         wallet = await stack.enter_async_context(_wallet(config, settings))
         genesis = wallet.network.genesis
         await write_when_reachable(database, prepare_store, vault, genesis)
-        books, by = Books(database, genesis), _writer(config)
-        ledger = _ledger(config, wallet, books, vault)
+        books, by, zone = Books(database, genesis), _writer(config), zone_of(settings.time_zone)
+        _check_periods(config, wallet)
         bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
         screening = MessageScreening(database, vault, bank, unix_ms)
         between = None
@@ -172,45 +185,52 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         watch = GatewayMetrics(registry, database, unix_ms)
         out, pain_002 = AtomicFolder(config.folder / "out"), config.order_status == "pain.002"
         answers = GatewayResponses(database, vault, by, out, watch, unix_ms, pain_002)
-        routing = DirectoryRouter(books, vault, bank, unix_ms, by.agent, config.bank_codes)
-        handing = None if between is None else between.passing
-        zone, give_up_ms = zone_of(settings.time_zone), config.give_up_s * 1_000
-        paying = PaymentProcessor(
-            ledger, database, routing, handing, bank, by, zone, give_up_ms, screening
-        )
         known = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, by, zone, known)
-        asking = InquiryHandler(
-            vault, answers, reporter, ledger, paying, handing, by, wallet.account
-        )
-        parts = WorkerParts(database, vault, paying, answers, asking, unix_ms)
+        handing = None if between is None else between.passing
+        asking = _handlers(config, wallet, vault, reporter, answers, handing, screening)
+        parts = WorkerParts(database, vault, asking.paying, answers, asking, unix_ms)
         working = GatewayWorker(parts, config.open_after_s * 1_000)
-        intake = Intake(database, vault, unix_ms, zone, ledger.claims.reused)
+        ledger = asking.ledger
+        checks = ledger.claims.reused, asking.paying.accepts_early
+        intake = Intake(database, vault, unix_ms, zone, *checks)
         await intake.begin()
         await answers.begin()
         inbox = Inbox(config.folder / "in", intake, answers, working.call)
         served = ApiParts(
-            bank,
-            database,
-            intake,
-            inbox,
-            answers,
-            working,
-            watch,
-            registry,
-            config.answer_s,
-            config.token,
-            asking.status_from_ledger,
-        )
+            bank, database, intake, inbox, answers, working, watch, registry,
+            config.answer_s, config.token, asking.status_from_ledger,
+        )  # fmt: skip
         passed = _interbank_disabled if between is None else between.taking.handle
-        server = _server(settings, config, source, served, genesis, passed)
-        arriving = None if between is None else between.arriving
-        notifier = _notifier(config, reporter, wallet.account)
-        if notifier is not None:
-            with suppress(OperationalError, Refused):  # the notifier retries and logs the error
-                await notifier.start()
-        monitor = Monitor(database, wallet, working, holder, unix_ms)
-        yield RunningGateway(working, inbox, arriving, notifier, server, monitor)
+        yield RunningGateway(
+            working,
+            inbox,
+            None if between is None else between.arriving,
+            await _started_notifier(config, reporter, wallet.account),
+            _server(settings, config, source, served, genesis, passed),
+            Monitor(database, wallet, working, holder, unix_ms),
+            ledger.rules,
+            PendingWatch(books, wallet.account, working.call, unix_ms),
+        )
+
+
+def _handlers(
+    config: IsoConfig,
+    wallet: Wallet,
+    vault: Vault,
+    reporter: Reporter,
+    answers: GatewayResponses,
+    handing: Handovers | None,
+    screening: MessageScreening,
+) -> InquiryHandler:
+    """Create the handler of inquiries, together with the payment processor that it uses."""
+    books, bank, by, zone = reporter.books, reporter.bank, reporter.by, reporter.zone
+    ledger, give_up_ms = _ledger(config, wallet, reporter, vault), config.give_up_s * 1_000
+    routing = DirectoryRouter(books, vault, bank, unix_ms, by.agent, config.bank_codes)
+    paying = PaymentProcessor(
+        ledger, books.database, routing, handing, bank, by, zone, give_up_ms, screening
+    )
+    return InquiryHandler(vault, answers, reporter, ledger, paying, handing, by, wallet.account)
 
 
 def _open_store(
@@ -237,12 +257,8 @@ def _writer(config: IsoConfig) -> Writer:
     )
 
 
-def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Ledger:
-    """Create the components that check, sign and reject payments on the ledger.
-
-    Raises:
-        OperationalError: A configured validity period is longer than the network allows.
-    """
+def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
+    """Raise `OperationalError` if a configured period is longer than the network allows."""
     validity_ms = wallet.terms.max_validity_ms
     valid_for_ms, longest_ms = config.valid_for_s * 1_000, longest_hold_ms(validity_ms)
     if valid_for_ms > validity_ms:
@@ -253,7 +269,16 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
         raise OperationalError(
             f"hold_for_s: this network allows at most {longest_ms // 1000} seconds"
         )
+
+
+def _ledger(config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault) -> Ledger:
+    """Create the components that check, sign and reject payments on the ledger."""
+    valid_for_ms, longest_ms = (
+        config.valid_for_s * 1_000,
+        longest_hold_ms(wallet.terms.max_validity_ms),
+    )
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
+    books, rules = reporter.books, NetworkRules(wallet, reporter.bank)
     before = DuplicateCheck(wallet, books)
     refusals = Refusals(wallet, before, valid_for_ms)
     return Ledger(
@@ -261,8 +286,11 @@ def _ledger(config: IsoConfig, wallet: Wallet, books: Books, vault: Vault) -> Le
         before,
         refusals,
         Returns(wallet, before),
-        PaymentSigner(wallet, valid_for_ms, hold_for_ms),
+        PaymentSigner(
+            wallet, rules, reporter.zone, valid_for_ms, hold_for_ms, config.queue_for_s * 1_000
+        ),
         FileClaims(before, refusals, books.database, vault),
+        rules,
     )
 
 
@@ -290,14 +318,19 @@ async def _lease(
             await database.write(store_ownership.release, holder)
 
 
-def _notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
+async def _started_notifier(
+    config: IsoConfig, reporter: Reporter, account: bytes
+) -> Notifier | None:
     """Create the component that writes debit and credit notifications (camt.054), or return None if
     the configuration disables them.
     """
     if config.entries == "none":
         return None
     accounts = frozenset({account}) if config.entries == "account" else None
-    return Notifier(reporter, FolderOutbox(config.folder / "booked"), accounts)
+    notifier = Notifier(reporter, FolderOutbox(config.folder / "booked"), accounts)
+    with suppress(OperationalError, Refused):  # the notifier retries and logs the error
+        await notifier.start()
+    return notifier
 
 
 def _server(

@@ -18,7 +18,8 @@ from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.message_ids import is_payment_message, key_of, keys_of
-from tallystick.services.iso.payment_processor import Paid, PaymentProcessor
+from tallystick.services.iso.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment_routes import Paid
 from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, Verdict, refused
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.stored_messages import unsealed
@@ -34,7 +35,9 @@ RECHECK_MS: Final = 5_000
 RECALL_RECHECK_MS: Final = 30_000
 """Delay before rechecking an undecided recall."""
 HELD_MS_MAX: Final = 60_000
-"""The longest interval between two lookups of a held payment. It grows with the payment's age."""
+"""The longest interval between two lookups of a held or queued payment. It grows with the payment's
+age. `pending_watch` normally triggers the lookup as soon as the payment ends.
+"""
 FAULT_MS: Final = 60_000
 """Delay before retrying a message that caused an internal error."""
 POLL_INTERVAL_S: Final = 1.0
@@ -238,9 +241,9 @@ class GatewayWorker:
         pending, by_delay = [], defaultdict[int, list[int]](list)
         for number, (row, message) in left.items():
             verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
-            if verdict.is_held or age_ms > self._open_after_ms:
+            if verdict.is_waiting or age_ms > self._open_after_ms:
                 pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
-            steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_held else 1
+            steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_waiting else 1
             by_delay[min(HELD_MS_MAX, steps * RECHECK_MS)].append(number)
         await parts.answers.say_open(pending)
         for delay_ms, numbers in by_delay.items():

@@ -41,7 +41,7 @@ class Running:
         self.said = [file.read_text() for file in self.out.glob("*.xml")]
         for file in self.out.glob("*.xml"):
             file.unlink()
-        codes = r"<(?:TxSts|Conf|Rsn><Cd)>(\w+)<"
+        codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry)>(\w+)<"
         return sorted(" ".join(re.findall(codes, each)) for each in self.said)
 
     async def answers(self, *texts: str) -> list[str]:

@@ -20,7 +20,7 @@ from tallystick.services.iso import duplicate_check
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.iso.message_ids import payment_id
-from tallystick.services.iso.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment_submission import PaymentSubmitter
 from tallystick.services.iso.returns import Returns
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
@@ -319,7 +319,7 @@ async def test_a_replaced_key_is_reported_and_the_new_one_pays(net, tmp_path, ue
 
     async with running(office) as hub, net.wallet("bank-c") as bank:
         with monkeypatch.context() as patch:
-            patch.setattr(PaymentProcessor, "_submit", not_sent)
+            patch.setattr(PaymentSubmitter, "submit", not_sent)
             assert await hub.answers(message(uetr).replace("BANKDEFF", "BANKITMM")) == ["PDNG"]
         assert await bank.replace_keys([key.key])
         await hub.hub.monitor.check()

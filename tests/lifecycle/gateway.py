@@ -35,16 +35,33 @@ OUTCOMES = {
     "RJCT FR01": ("rejected", "DENIED"),
     "RJCT DS02": ("rejected", "CANCELLED"),
     "RJCT AB03": ("expired", "NOBODY_DECIDED"),
+    "RJCT MS03": ("rejected", "DECLINED"),
+    "RJCT AM14": ("rejected", "LIMIT_EXCEEDED"),
+    "RJCT ED05": ("rejected", "UNSETTLED_AT_CLOSE"),
+    "RJCT QUEUE_FULL": ("rejected", "QUEUE_FULL"),
 }
 """What the status and reason codes of a pacs.002 mean."""
+BY_TEXT = {
+    "queued until the account has enough funds": ("queued", "INSUFFICIENT_FUNDS"),
+    "queued until its earliest": ("queued", "AWAITING_EARLIEST_TIME"),
+    "queued behind": ("queued", "BEHIND_IN_QUEUE"),
+    "from its queue": ("rejected", "REVOKED"),
+    "still queued at its deadline": ("expired", "NOT_FUNDED"),
+    "The customer cut-off": ("rejected", "AFTER_CUSTOMER_CUTOFF"),
+    "The interbank cut-off": ("rejected", "AFTER_INTERBANK_CUTOFF"),
+    "No business day is open": ("rejected", "BUSINESS_DAY_CLOSED"),
+}
+"""The outcomes that share their codes with others, by a part of their explanation."""
 
 
 class Pacs(Sender):
     omits: ClassVar = ("amount",)
+    _said = ""
+    """The XML of the latest responses."""
 
     def send(self, payment: Payment) -> Outcome:
         (answer,) = self._exchange(payment, "pacs.008.001.08")
-        return Outcome(*OUTCOMES[answer], None)
+        return self._meaning(answer)
 
     def cancel(self, payment: Payment) -> None:
         assert "CNCL" in self._exchange(payment, "camt.056.001.08")
@@ -52,7 +69,11 @@ class Pacs(Sender):
     def outcome(self, payment: Payment) -> Outcome:
         # The payment's own final response may appear as well, and must say the same.
         (answer,) = set(self._exchange(payment, "pacs.028.001.03"))
-        return Outcome(*OUTCOMES[answer], None)
+        return self._meaning(answer)
+
+    def _meaning(self, answer: str) -> Outcome:
+        explained = (found for text, found in BY_TEXT.items() if text in self._said)
+        return Outcome(*(next(explained, None) or OUTCOMES[answer]), None)
 
     def _exchange(self, payment: Payment, name: str) -> list[str]:
         """Submit a message about the payment, and return the codes of the responses."""
@@ -60,10 +81,14 @@ class Pacs(Sender):
         office = self.scene.shared(_office, payment.payees[0].id)
         text = message(self.scene.uetrs[payment.id], name, decimal(*order.amounts))
         settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
+        if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
+            settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
 
         async def exchange() -> list[str]:
             async with running(office, account=payment.payer.id.hex(), **settings) as gateway:
-                return await gateway.answers(text)
+                answers = await gateway.answers(text)
+                self._said = "".join(gateway.said)
+                return answers
 
         return self.scene.run(exchange())
 

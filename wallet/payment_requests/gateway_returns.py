@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
+from tallystick.network.proofs.payment_details import payment_in
 from tallystick.network.wire.ids import ParticipantId, PaymentId
-from tallystick.network.wire.transactions import MovesMoney
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.marker_transactions import note_of, return_id_of
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
@@ -27,7 +27,7 @@ class Returned(NamedTuple):
 
     settled_minor: int = 0
     pending_minor: int = 0
-    """The amount that is reserved or held, and may still settle."""
+    """The amount that is reserved, held or queued, and may still settle."""
 
 
 async def returned(
@@ -93,11 +93,9 @@ def _note(outcome: Rejected) -> bytes:
 def _amount(outcome: Outcome, payment: Entry) -> Returned:
     if not isinstance(outcome, Settled | Interim):
         return Returned()
-    signed = decode(outcome.receipt.transaction)
-    if not isinstance(signed, MovesMoney):
-        return Returned()
-    if (signed.creditor, signed.asset) != (payment.counterparty, payment.asset):
+    paid = payment_in(decode(outcome.receipt.transaction), {})
+    if paid is None or (paid.payee, paid.asset) != (payment.counterparty, payment.asset):
         return Returned()
     if isinstance(outcome, Settled):
-        return Returned(settled_minor=signed.amount_minor)
-    return Returned(pending_minor=signed.amount_minor)
+        return Returned(settled_minor=paid.amount_minor)
+    return Returned(pending_minor=paid.amount_minor)

@@ -134,7 +134,7 @@ class InboundDelivery:
             # erased.
             await asyncio.to_thread(self._folder.discard_all_but, ())
             self._is_first = False
-        settled, ledger_ms = await self._books.ask(_settled)
+        settled, ledger_ms, overdue = await self._books.ask(self._ledger_state)
         notices = [*await database.read(_notices)]
         messages = await asyncio.to_thread(
             store.unsealed, self._vault, [*(each.row for each in settled), *notices]
@@ -163,11 +163,26 @@ class InboundDelivery:
             await database.keep(store.ready, list(files))
             await self._publish(list(files))
             self._is_sure = True
-        if ledger_ms - self._forgotten_ms > FORGET_EVERY_MS:
+        if overdue is not None:
+            await database.keep(store.prolong, overdue, ledger_ms)
             while await database.keep(store.forget, ledger_ms - MARGIN_MS) == store.TOGETHER_MAX:
                 pass
             self._forgotten_ms = ledger_ms
         return len(files)
+
+    def _ledger_state(
+        self, look: ReadSnapshot
+    ) -> tuple[list[SettledInboundPayment], int, list[Key] | None]:
+        """Return the payments to deliver, the ledger time, and the overdue messages to keep.
+
+        The last is None if no message may be deleted now. That includes the time during which a
+        backlog is delivered, because its messages can be past their deadlines.
+        """
+        settled, ledger_ms = _settled(look)
+        undelivered = sum(each.row.state is State.WAITS for each in settled)
+        if undelivered == DELIVERY_BATCH_MAX or ledger_ms - self._forgotten_ms <= FORGET_EVERY_MS:
+            return settled, ledger_ms, None
+        return settled, ledger_ms, _still_pending(look, ledger_ms - MARGIN_MS)
 
     def _file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""
@@ -240,6 +255,16 @@ def _settled(look: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
         for row in found
     ]  # fmt: skip
     return settled, look.as_of.time_ms
+
+
+def _still_pending(look: ReadSnapshot, before_ms: int) -> list[Key]:
+    """Return the messages whose announced deadline has passed, but whose payment is still held or
+    queued. A payment that was signed after a protocol upgrade can outlast its announcement.
+    """
+    waits = look.tables.waits.c
+    pending = select(waits.request).where(waits.ended.is_(None), waits.request.is_not(None))
+    late = select(PASSED.c.key).where(PASSED.c.until_ms < before_ms, PASSED.c.root.in_(pending))
+    return [store.key_from(key) for key in look.connection.scalars(late)]
 
 
 def _ready(connection: Connection) -> list[Key]:

@@ -65,7 +65,7 @@ class OutboundPayment:
     amount_minor: int
     until_ms: int
     """The latest time at which the payment can settle: its `valid_until_ms`, or the end of its
-    hold.
+    time in review or in the queue.
     """
     message: Message
 

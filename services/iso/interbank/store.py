@@ -224,6 +224,13 @@ def extend(connection: Connection, rows: Sequence[Row]) -> None:
         connection.execute(update(PASSED).where(*sooner).values(until_ms=row.until_ms))
 
 
+def prolong(connection: Connection, keys: Sequence[Key], until_ms: int) -> None:
+    """Move the deadlines of these messages to `until_ms`, unless they are later or have ended."""
+    for some in _key_chunks(keys):
+        sooner = PASSED.c.key.in_(some), PASSED.c.until_ms < until_ms
+        connection.execute(update(PASSED).where(*sooner).values(until_ms=until_ms))
+
+
 def ready(connection: Connection, keys: Sequence[Key]) -> None:
     """Record that these messages have been written to the staging folder and are ready for
     delivery.

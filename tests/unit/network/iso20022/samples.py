@@ -72,6 +72,8 @@ BODIES = {
     "camt.029.001.09": f"<RsltnOfInvstgtn><Assgnmt><Id>M-1</Id><Assgnr>{agent('Agt', 'BANKFRPP')}</Assgnr>"
     f"<Assgne>{agent('Agt', 'BANKDEFF')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt><Sts><Conf>RJCR</Conf></Sts>"
     f"<CxlDtls><TxInfAndSts>{ABOUT}<CxlStsRsnInf><Rsn><Cd>CUST</Cd></Rsn></CxlStsRsnInf></TxInfAndSts></CxlDtls></RsltnOfInvstgtn>",
+    "camt.018.001.05": "<GetBizDayInf><MsgHdr><MsgId>M-1</MsgId></MsgHdr><BizDayInfQryDef><Crit><NewCrit><SchCrit>"
+    "<SysCcy>EUR</SysCcy></SchCrit></NewCrit></Crit></BizDayInfQryDef></GetBizDayInf>",
 }  # fmt: skip
 BODIES["pacs.004.001.10"] = BODIES["pacs.004.001.09"]
 BODIES["pain.001.001.03"] = (

@@ -29,11 +29,17 @@ class Page:
     balances: dict[str, int]
     moved: list[int]
     root: Any
+    pending: list[int]
+    """The amounts of the pending entries. `moved` has those of the booked ones."""
 
 
 def minor(element: Any) -> int:
     amount = int(element.find("{*}Amt").text.replace(".", ""))
     return -amount if element.find("{*}CdtDbtInd").text == "DBIT" else amount
+
+
+def _amounts(report: Any, status: str) -> list[int]:
+    return [minor(it) for it in report.findall("{*}Ntry") if it.findtext("{*}Sts/{*}Cd") == status]
 
 
 def page_of(file: ReportFile) -> Page:
@@ -49,13 +55,14 @@ def page_of(file: ReportFile) -> Page:
         int(report.findtext(".//{*}PgNb", "1")),
         report.findtext(".//{*}LastPgInd", "true") == "true",
         balances,
-        [minor(each) for each in report.findall("{*}Ntry")],
+        _amounts(report, "BOOK"),
         root,
+        _amounts(report, "PDNG"),
     )
 
 
 def pages(
-    filled: Filled, account: Holder, day: date, name: str = CLOSED_DAY, **more: Any
+    filled: Filled, account: Holder, day: date | None, name: str = CLOSED_DAY, **more: Any
 ) -> list[Page]:
     """Generate and parse the reports for one day."""
 

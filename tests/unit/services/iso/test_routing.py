@@ -9,7 +9,7 @@ from tallystick.network.iso20022.messages import read_in_parts
 from tallystick.network.iso20022.values import Agent
 from tallystick.services.books.database import open_database
 from tallystick.services.iso.message_ids import key_of
-from tallystick.services.iso.payment_processor import Route
+from tallystick.services.iso.payment_routes import Route
 from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.services.personal_data.payee_directory import add
 from tallystick.services.personal_data.payee_entry import Payee

@@ -25,7 +25,7 @@ from tallystick.services.iso.inquiries import InquiryResults
 from tallystick.services.iso.intake import Intake
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.payment_processor import Paid, Verdicts
+from tallystick.services.iso.payment_routes import Paid, Verdicts
 from tallystick.services.iso.payment_status import Verdict
 from tallystick.services.iso.responses import GatewayResponses
 from tallystick.services.iso.worker import GatewayWorker, WorkerParts

@@ -1,0 +1,148 @@
+"""Determines a stored payment's status from the ledger transaction that has used its id.
+
+That transaction may be the payment itself, a marker, or a different payment with the same UETR.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.postings import own_legs
+from tallystick.network.wire.errors import OperationalError, broken
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.database import Database
+from tallystick.services.iso import store
+from tallystick.services.iso.amounts import amount_of
+from tallystick.services.iso.duplicate_check import (
+    DuplicateCheck,
+    EarlierTransaction,
+)
+from tallystick.services.iso.message_ids import keys_of
+from tallystick.services.iso.payment_routes import Paid, Route, Routing, Verdicts
+from tallystick.services.iso.payment_status import (
+    OPEN,
+    OTHER_CONTENT,
+    REJECTED,
+    SETTLED,
+    UNKNOWN_CURRENCY,
+    Verdict,
+    refusal_in,
+    refused,
+)
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+
+
+class LedgerStatus:
+    """Looks up stored payments on the ledger, and compares them with what it finds."""
+
+    def __init__(
+        self, wallet: Wallet, before: DuplicateCheck, database: Database, routing: Routing
+    ) -> None:
+        self._wallet = wallet
+        self._before = before
+        self._database = database
+        self._routing = routing
+
+    async def lookup(self, payments: Sequence[Paid]) -> dict[bytes, EarlierTransaction]:
+        """Look up the ledger transactions that have already used these payments' ids, and return
+        them by each payment's database key.
+
+        Earlier releases derived another id from an order without a UETR. That id counts too, unless
+        the database has a message under it, which is then a different order.
+        """
+        aliases = {
+            (row.key, alias)
+            for row, message in payments
+            if message.order
+            for alias in keys_of(message)
+            if alias != row.key
+        }
+        others = {alias for _, alias in aliases}
+        if others:
+            others -= (await self._database.read(store.found, others)).keys()
+        keys = {row.key for row, _ in payments}
+        found = await self._before.among([*keys, *others])
+        used = {key: found[key] for key in keys if key in found}
+        for key, alias in aliases:
+            is_open = key not in used or used[key].verdict.status == REJECTED
+            if is_open and alias in others and alias in found:
+                used[key] = found[alias]
+        return used
+
+    async def verdicts(
+        self, payments: Sequence[Paid], used: Mapping[bytes, EarlierTransaction]
+    ) -> Verdicts:
+        """Determine the status of each payment from the ledger transaction that has already used
+        its id.
+        """
+        verdicts: Verdicts = {}
+        unsigned = []
+        for row, message in payments:
+            earlier = used[row.key]
+            if earlier.is_unknown or refusal_in(earlier.note):
+                verdicts[row.number] = earlier.verdict
+            elif row.signed is not None:
+                verdicts[row.number] = _status_from_earlier(earlier, *_money_in(row.signed))
+            else:
+                unsigned.append((row, message))
+        for row, _, route, amount in await self.resolved(unsigned):
+            payee = route.payee if isinstance(route, Route) else None
+            verdicts[row.number] = _status_from_earlier(used[row.key], amount, payee)
+        return verdicts
+
+    async def resolved(
+        self, payments: Sequence[Paid]
+    ) -> list[tuple[store.Row, Message, Route | Verdict, Amount | Verdict]]:
+        """Return each payment with its destination account and its amount in the ledger's minor
+        units. If a currency is unknown, the ledger's asset list is reloaded first.
+        """
+        if not payments:
+            return []
+        wallet, messages = self._wallet, [message for _, message in payments]
+        amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
+        if any(isinstance(it, Verdict) and it.reason == UNKNOWN_CURRENCY for it in amounts):
+            try:
+                await wallet.learn_assets()
+            except WalletError as error:
+                raise OperationalError(
+                    f"cannot read the list of assets (currencies) from the ledger: {error.sentence}"
+                ) from None
+            amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
+        routes = await self._routing.routes(messages)
+        return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
+
+
+def _money_in(raw: bytes) -> tuple[Amount, bytes]:
+    """Return the amount and the payee of a signed payment."""
+    legs = own_legs(decode(raw))
+    if len(legs) != 1:
+        broken("the store holds signed bytes that are not a payment")
+    return Amount(legs[0].asset, legs[0].amount_minor), legs[0].creditor
+
+
+def _status_from_earlier(
+    earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
+) -> Verdict:
+    """Return the status to report for a message whose payment id an earlier ledger payment has
+    already used.
+
+    The payee directory may have changed since, so a different payee does not prove that it was a
+    different payment.
+    """
+    if not earlier.verdict.is_final:
+        return earlier.verdict
+    asked = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
+    if asked != (earlier.asset, earlier.amount_minor):
+        return refused(
+            OTHER_CONTENT,
+            "This UETR was already used for a different payment, which is not affected.",
+        )
+    if payee == earlier.payee or earlier.verdict.status != SETTLED:
+        return earlier.verdict
+    account = (earlier.payee or b"").hex()
+    text = (
+        f"Do not pay again: this UETR and amount have settled to {account}. The payee directory "
+        "does not list that account for this payee."
+    )
+    return Verdict(OPEN, None, text)

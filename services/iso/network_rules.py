@@ -1,0 +1,98 @@
+"""Tracks the ledger state that determines how the gateway signs a payment: the protocol level,
+whether its account is a settlement account, and the currencies' calendars.
+
+A stale value cannot cause a second payment, because every form of a payment has the same id.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, NO_CALENDAR, CalendarRecord
+from tallystick.network.proofs.governance_records import ROLE, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import Denied, WalletError
+
+HOLDS_LEVEL: Final = 3
+"""The first protocol level at which a payment can be held."""
+QUEUES_LEVEL: Final = 6
+"""The first protocol level with queues and business days."""
+REFRESH_S: Final = 15.0
+"""The interval at which the state is read again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Capabilities:
+    """What the ledger allows the gateway's account to do."""
+
+    level: int
+    may_queue: bool
+
+
+class NetworkRules:
+    """Reads and caches the state. Methods raise `OperationalError` if the nodes cannot be read."""
+
+    def __init__(self, wallet: Wallet, bank: int) -> None:
+        self._wallet = wallet
+        self._bank = bank
+        self._known: Capabilities | None = None
+        self._calendars: dict[str, CalendarRecord] = {}
+
+    async def run(self) -> None:
+        """Refresh the state until cancelled, so that a slow node does not delay payments."""
+        while True:
+            with suppress(OperationalError):  # the worker and the monitor report an outage
+                await self.refresh()
+            await asyncio.sleep(REFRESH_S)
+
+    async def current(self) -> Capabilities:
+        """Return the latest known capabilities, reading them first if there are none."""
+        return self._known or await self.refresh()
+
+    async def refresh(self) -> Capabilities:
+        """Read the capabilities from the nodes, and drop the cached calendars."""
+        level = 0 if self._known is None else self._known.level
+        try:
+            if level < QUEUES_LEVEL:
+                level = max(level, await self._level())
+            may_queue = level >= QUEUES_LEVEL and await self._is_settlement_account()
+        except WalletError as error:
+            raise OperationalError(f"cannot read the protocol level: {error.sentence}") from None
+        self._known, self._calendars = Capabilities(level, may_queue), {}
+        return self._known
+
+    async def calendar(self, asset: str, *, fresh: bool = False) -> CalendarRecord:
+        """Return an asset's proven calendar, or `NO_CALENDAR`. `fresh` bypasses the cache."""
+        if (await self.current()).level < QUEUES_LEVEL:
+            return NO_CALENDAR
+        if not fresh and (cached := self._calendars.get(asset)) is not None:
+            return cached
+        try:
+            value = (await self._wallet.record(f"calendar/{asset}")).value
+        except WalletError as error:
+            raise OperationalError(f"cannot read the {asset} calendar: {error.sentence}") from None
+        found = self._calendars[asset] = (
+            NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
+        )
+        return found
+
+    async def _level(self) -> int:
+        found = await self._wallet.level()
+        if all(node.error is not None for node in found.nodes):
+            raise OperationalError("cannot read the protocol level: no node responds")
+        return found.level
+
+    async def _is_settlement_account(self) -> bool:
+        wallet = self._wallet
+        if wallet.account == wallet.terms.root_account(ParticipantId(self._bank)):
+            return True
+        try:
+            value = (await wallet.record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")).value
+        except Denied:
+            # A token that is bound to accounts may not read roles. An expired one fails here too.
+            await wallet.balance()
+            return False
+        return value is not None and ROLE.decode(value).holder == wallet.account

@@ -1,0 +1,123 @@
+"""A message's dates, times and priority determine how it waits in the ledger's queue."""
+
+from datetime import date, datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec.structs import replace
+
+from tallystick.network.iso20022.business_day_writer import DayError
+from tallystick.network.iso20022.messages import read_in_parts
+from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Priority
+from tallystick.network.wire.transactions.queues import BusinessDay
+from tallystick.services.iso.business_days import day_report
+from tallystick.services.iso.pacs008_builder import pacs008_for_order
+from tallystick.services.iso.payment_status import rejected
+from tallystick.services.iso.queue_terms import NOT_DUE, QueueTerms, queue_terms
+from tests.unit.network.iso20022.samples import DAY, agent, document
+
+ZURICH = ZoneInfo("Europe/Zurich")
+HOUR_MS = 3_600_000
+
+
+def at(day: int, hour: int) -> datetime:
+    return datetime(2027, 1, day, hour, tzinfo=ZURICH)
+
+
+def ms(day: int, hour: int) -> int:
+    return int(at(day, hour).timestamp()) * 1_000
+
+
+CALENDAR = replace(
+    NO_CALENDAR,
+    days=(
+        BusinessDay(20270128, ms(28, 7), ms(28, 16), ms(28, 17), ms(28, 18)),
+        BusinessDay(20270129, ms(28, 20), ms(29, 16), ms(29, 17), ms(29, 18)),
+    ),
+)
+"""The 29th opens on the evening before."""
+
+
+def message(day: int, more: str = "", name: str = "pacs.008.001.08"):
+    text = document(name).replace(f"{DAY}</IntrBkSttlmDt>", f"{DAY}</IntrBkSttlmDt>{more}")
+    found = next(read_in_parts([text.replace(DAY, f"2027-01-{day}").encode()]))
+    assert found.faults == ()
+    return found
+
+
+def times(start: str = "", end: str = "") -> str:
+    inner = (start and f"<FrTm>{start}</FrTm>") + (end and f"<RjctTm>{end}</RjctTm>")
+    return f"<SttlmTmReq>{inner}</SttlmTmReq>"
+
+
+@pytest.mark.parametrize(
+    ("day", "more", "hour", "expected"),
+    [
+        (28, "", 10, (0, ms(28, 11))),
+        (27, times("15:00:00"), 10, (0, ms(28, 11))),
+        (28, times("15:00:00"), 10, (ms(28, 15), ms(28, 16))),
+        (28, times("11:00:00Z", "24:00:00"), 10, (ms(28, 12), ms(29, 0))),
+        (28, "", 6, (ms(28, 7), ms(28, 8))),
+        (28, "", 19, (0, ms(28, 20))),  # the ledger rejects it, because no day is open
+        (29, "", 19, (ms(28, 20), ms(28, 21))),
+        (29, "", 21, (0, ms(28, 22))),
+        (29, "", 10, NOT_DUE),
+        (30, times("08:00:00"), 21, NOT_DUE),
+        (28, times(end="10:00:00"), 10, "AB03"),
+        (28, times("12:00:00", "12:00:00"), 10, "DT01"),
+        (28, times(end="06:30:00"), 6, "DT01"),
+    ],
+)
+def test_earliest_and_latest_time(day, more, hour, expected):
+    terms = queue_terms(message(day, more), at(28, hour), CALENDAR, HOUR_MS)
+    if isinstance(terms, QueueTerms):
+        assert (terms.earliest_ms, terms.settle_by_ms) == expected
+    else:
+        assert (terms.reason or terms) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "priority", "is_for_customer"),
+    [
+        ("pacs.008.001.08", "HIGH", Priority.HIGH, True),
+        ("pacs.009.001.08", "URGT", Priority.URGENT, False),
+        ("pacs.004.001.09", "HIGH", Priority.HIGH, False),
+        ("pacs.009.001.08", "NORM", Priority.NORMAL, False),
+        ("pain.001.001.09", "NORM", Priority.NORMAL, True),
+        ("pain.001.001.03", "NORM", Priority.NORMAL, True),
+    ],
+)
+def test_priority_and_cutoff(name, code, priority, is_for_customer):
+    found = message(28, f"<SttlmPrty>{code}</SttlmPrty>", name)
+    terms = queue_terms(found, at(28, 10), NO_CALENDAR, HOUR_MS)
+    assert (terms.priority, terms.is_for_customer) == (priority, is_for_customer)
+
+
+def test_an_order_for_the_next_business_day_is_forwarded_with_that_date():
+    text = document("pain.001.001.09").replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    order = next(read_in_parts([text.replace(DAY, "2027-01-29").encode()]))
+    made = pacs008_for_order(order, Writer("BANKDEFF", None, None, None), bytes(32), at(28, 21))
+    assert made.content.settlement_date == date(2027, 1, 29)
+
+
+@pytest.mark.parametrize(
+    ("hour", "day", "status"),
+    [(6, 28, "CLSD"), (7, 28, "ACTV"), (16, 28, "CLSG"), (18, 29, "CLSD"), (20, 29, "ACTV")],
+)
+def test_the_current_business_day(hour, day, status):
+    report = day_report("EUR", CALENDAR, None, ms(28, hour), ZURICH)
+    assert (report.day.day, report.status) == (day, status)
+    assert report.events[-1] == ("CLOSE", at(day, 18))
+
+
+def test_a_date_outside_the_calendar_is_an_error_and_no_calendar_is_always_open():
+    assert isinstance(day_report("EUR", CALENDAR, date(2027, 1, 30), ms(28, 9), ZURICH), DayError)
+    report = day_report("EUR", NO_CALENDAR, None, ms(28, 23), ZURICH)
+    assert (report.day.day, report.status, report.events) == (28, "ACTV", ())
+
+
+def test_a_full_queue_has_its_own_reason():
+    assert rejected(RejectReason.QUEUE_FULL).reason == "QUEUE_FULL"
