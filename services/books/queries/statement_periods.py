@@ -39,8 +39,11 @@ class StatementPeriod:
     """The period of each asset, by code. Empty if none of them follows a calendar."""
 
     def heights_of(self, asset: str) -> tuple[int, int]:
-        """Return the first and last height of one asset's part of the statement."""
-        own = self.by_asset.get(asset, self)
+        """Return the first and last height of one asset's part of the statement.
+
+        Rejected payments in unknown assets follow the first asset, so that each is listed once.
+        """
+        own = self.by_asset.get(asset) or next(iter(self.by_asset.values()), self)
         return own.first_height, own.last_height
 
     def includes(self, line: Line) -> bool:
