@@ -93,5 +93,6 @@ def _planted(town: Town, parts: dict[str, bytes], begin_ms: int) -> list[Payment
         (28, 16, sleeper, others[8], 1_900_00),
     ]
     return [
-        PaymentAttempt(begin_ms + day * DAY_MS + hour * HOUR_MS, *rest) for day, hour, *rest in rows
+        PaymentAttempt(begin_ms + day * DAY_MS + hour * HOUR_MS, payer, payee, minor)
+        for day, hour, payer, payee, minor in rows
     ]

@@ -1,6 +1,7 @@
 """The pages that list limit rows, bank roles and restrictions, each in force or as a history."""
 
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
 
 from aiohttp import web
 
@@ -9,10 +10,14 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import parse_place
 from tallystick.services.books.queries import limit_rows, restrictions
 from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.visibility import ControlDetail
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.view_models import Page
+from tallystick.services.books.visibility import ControlDetail, Viewer
 from tallystick.services.books.web.request_context import PageRequest
 
-_LIMIT_VIEWS: Final = {
+_Query: TypeAlias = Callable[[ReadSnapshot, Viewer, ControlQuery], Page[Any]]
+
+_LIMIT_VIEWS: Final[Mapping[str, tuple[str, _Query]]] = {
     "": ("In force", limit_rows.limit_sets_in_force),
     "history": ("Changes", limit_rows.limit_set_history),
     "roles": ("Bank roles", limit_rows.bank_role_history),
@@ -23,7 +28,7 @@ async def limits(visit: PageRequest) -> web.StreamResponse:
     """Render the limit rows in force, their changes, or the changes to bank roles."""
     view = visit.field("view") if visit.field("view") in _LIMIT_VIEWS else ""
     wanted = _query(visit, ControlDetail.HIDDEN_ROWS)
-    page = await visit.ask(lambda look, viewer: _LIMIT_VIEWS[view][1](look, viewer, wanted))
+    page = await visit.ask(_LIMIT_VIEWS[view][1], wanted)
     views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
     banks = {each.id: each.name for each in visit.pages.books.genesis.participants}
     return visit.page("limit_rows.html", page.as_of, page=page, view=view, views=views, banks=banks)

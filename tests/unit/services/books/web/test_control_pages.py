@@ -248,4 +248,4 @@ def test_a_seizure_continues_in_new_sessions_and_its_export_verifies(bank, tmp_p
     files = read_export(tmp_path / "case.zip")
     assert verify_export(files, bank.town.genesis).ok
     kinds = [each.get("kind") for each in json.decode(files["case.json"])["payments"]]
-    assert {17, 18} <= set(kinds) or {"seize", "instruction"} <= set(kinds), kinds
+    assert {"seize", "instruction"} <= set(kinds), kinds
