@@ -17,7 +17,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions import Instruction, Redeem, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.http.expiry_monitor import expiring_clients, watch_expiring
 from tallystick.server.http.https_server import ApiServer
@@ -50,13 +50,16 @@ from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
 from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
 from tallystick.wallet.verification.payee_credentials import RootKeyCache
+from tallystick.wallet.verification.split_signers import check_split_signer
 
 
 def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
@@ -170,6 +173,11 @@ class PaymentSubmitter:
             wallet.badges.remembered = self.root_keys
             await wallet.badges.check(badge, KEYS_S)
 
+    async def check_split(self, request: PaymentRequest2, token: str) -> None:
+        """Verify that a current key of the payee signed a request's split."""
+        async with Wallet(self.network, token=token) as wallet:
+            await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_S)
+
     async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
         """Return the accounts of the bank's appointed reviewers."""
         async with Wallet(self.network, token=token) as wallet, asyncio.timeout(REVIEWERS_S):
@@ -185,7 +193,13 @@ class PaymentSubmitter:
         with request_id(current() or ""):  # so that nodes log the same request id
             async with wallet:
                 transaction = decode(signed.raw)
-                if isinstance(transaction, Transfer):  # this service may lag by more than two days
+                # This service may lag by more than the two days for which the ledger keeps an id.
+                if isinstance(transaction, Instruction):  # it can stay pending for weeks
+                    try:
+                        return await wallet.send_unless_paid(signed, PAY_S, wait="ordered")
+                    except Held as held:
+                        return held.outcome
+                if isinstance(transaction, Transfer | Redeem):
                     return await wallet.send_unless_paid(signed, PAY_S)
                 outcome = await wallet.send(signed, timeout_s=PAY_S)
                 return await wallet.first_outcome(transaction, outcome)

@@ -247,6 +247,12 @@ PAGES = {
         "GET /pay/request",
         "GET /pay/request/sign",
         "GET /ask",
+        "GET /ask/signed",
+        "GET /deals",
+        "GET /deals/sign",
+        "GET /pending",
+        "GET /redeem",
+        "GET /submit",
     ),
     **rows(
         allow(OWNERS),
@@ -284,7 +290,15 @@ PAGES = {
         "POST /pay/send",
         "POST /pay/request/sign",
         "POST /ask",
+        "POST /ask/signed",
+        "POST /deals",
+        "POST /deals/sign",
+        "POST /redeem",
+        "POST /submit",
     ),
+    # The digest is that of a review hold. `test_instruction_pages.py` covers the parties.
+    "GET /pending/{digest}": allow(AUTHENTICATED, 404),
+    "POST /pending/{digest}": allow(SUBMITTERS, 404),
     **rows(
         allow(SUBMITTERS, 404) | allow(OWN_BANK_PAYS | SHOP, 400),
         "POST /waiting/{digest}",

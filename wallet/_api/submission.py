@@ -146,7 +146,9 @@ class SubmissionMixin(QueriesMixin):
             return await self._pursue(signed, wait, timeout_s)
         return await self._once(transaction, signed, wait, timeout_s)
 
-    async def send_unless_paid(self, signed: Signed, timeout_s: float | None = None) -> Outcome:
+    async def send_unless_paid(
+        self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
+    ) -> Outcome:
         """Submit a transaction that is already signed. If the same payment was made earlier under
         the same id, return that payment's outcome and send nothing.
 
@@ -156,9 +158,10 @@ class SubmissionMixin(QueriesMixin):
             signed: The signed transaction.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
+            wait: The state to wait for, as in `send`.
 
         Returns:
-            The transaction's final outcome, or that of the earlier payment.
+            The transaction's outcome, or that of the earlier payment.
 
         Raises:
             NotSent: The id was already used for a different payment, so long ago that the ledger
@@ -177,7 +180,8 @@ class SubmissionMixin(QueriesMixin):
             return first
         if timeout_s is not None:
             timeout_s = max(0.0, timeout_s - (time.monotonic() - began_s))
-        return await self.first_outcome(transaction, await self.send(signed, timeout_s=timeout_s))
+        outcome = await self.send(signed, wait=wait, timeout_s=timeout_s)
+        return await self.first_outcome(transaction, outcome)
 
     async def send_once(
         self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"

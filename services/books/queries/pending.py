@@ -145,6 +145,26 @@ def pending_payments(
     return Page(tuple(_payments(look, viewer, rows[: wanted.limit])), look.as_of, following)
 
 
+def pending_by_digest(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> PendingPayment | None:
+    """Return a payment that is or was pending, or None if the viewer is not a party to it."""
+    parties, bodies, blocks = (
+        look.tables.pending.parties,
+        look.tables.pending.bodies,
+        look.tables.blocks,
+    )
+    rows = look.connection.execute(
+        select(
+            parties.c.position, parties.c.digest, parties.c.state, bodies.c.body, blocks.c.time_ms
+        )
+        .join_from(parties, bodies, bodies.c.digest == parties.c.digest)
+        .join(blocks, blocks.c.height == height_in(parties.c.position))
+        .where(parties.c.digest == digest, parties.c.position <= last_position(look))
+        .where(_is_party(look, viewer))
+        .limit(1)
+    ).all()
+    return next(_payments(look, viewer, rows), None)
+
+
 def outcome_for_party(look: ReadSnapshot, viewer: Viewer, payer: bytes, id_: bytes) -> Place | None:
     """Return the position of the latest outcome of an authorization or deal with this payer and id,
     or None if there is none to which the viewer is a party.

@@ -55,19 +55,32 @@ async def read_submit_form(visit: PageRequest) -> dict[str, str]:
     return said
 
 
-def signed_by_wallet(said: dict[str, str], kind: type[T], digester: Digester) -> tuple[T, Signed]:
+def signed_by_wallet(
+    said: dict[str, str], kind: type[T] | tuple[type[T], ...], digester: Digester
+) -> tuple[T, Signed]:
     """Decode the form's transaction and return it both without and with the wallet's signature.
 
     The public key is recovered from the signature; the ledger checks whether it is authorized.
     Raise `Refused` if the transaction is not of type `kind`.
     """
     signature = said.get("signature", "")
-    if not _SIGNATURE.fullmatch(signature):
-        raise Refused(RejectReason.BAD_SIGNATURE, "The wallet did not return a signature.")
-    draft = decode(bytes.fromhex(said.get("transaction", "")))
+    _require_signature(signature)
+    try:
+        draft = decode(bytes.fromhex(said.get("transaction", "")))
+    except ValueError:
+        raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
     if not isinstance(draft, kind):
         raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
-    raw, digest = bytes.fromhex(signature[2:]), digester.digest(draft)
+    witness = Witness(SUITE_SECP256K1_EIP712, *recover_signer(signature, digester.digest(draft)))
+    return draft, seal(replace(draft, witnesses=(witness,)), digester)
+
+
+def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:
+    """Return the public key behind a wallet's signature on `digest`, and the signature as low-s
+    r‖s. Raise `Refused` if the signature is invalid.
+    """
+    _require_signature(signature)
+    raw = bytes.fromhex(signature[2:])
     parity = raw[64] - 27 if raw[64] >= 27 else raw[64]
     try:
         key = PublicKey.from_signature_and_message(
@@ -75,8 +88,12 @@ def signed_by_wallet(said: dict[str, str], kind: type[T], digester: Digester) ->
         ).format()
     except Exception:  # noqa: BLE001  # coincurve raises no specific exception type
         raise Refused(RejectReason.BAD_SIGNATURE, "The signature is invalid.") from None
-    witness = Witness(SUITE_SECP256K1_EIP712, key, low_s(raw[:64]))
-    return draft, seal(replace(draft, witnesses=(witness,)), digester)
+    return key, low_s(raw[:64])
+
+
+def _require_signature(signature: str) -> None:
+    if not _SIGNATURE.fullmatch(signature):
+        raise Refused(RejectReason.BAD_SIGNATURE, "The wallet did not return a signature.")
 
 
 def json_safe_typed_data(value: Any) -> Any:

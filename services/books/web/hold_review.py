@@ -10,7 +10,7 @@ from secrets import token_bytes
 from typing import Final, NamedTuple
 
 import structlog
-from aiohttp import hdrs, web
+from aiohttp import web
 from msgspec import json
 
 from tallystick.network.proofs.payment_details import parse_account
@@ -19,8 +19,9 @@ from tallystick.network.wire.errors import OperationalError, Refused, present
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Decide, Ruling
+from tallystick.network.wire.transactions import Decide, Resolve, Ruling
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import ask
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.fraud_views import FraudAlertView
@@ -43,7 +44,9 @@ from tallystick.services.books.web.fraud_alerts import (
 )
 from tallystick.services.books.web.payment_form import PAYING
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.signed_actions import may_sign, redirect, resolution
 from tallystick.wallet.core import hold_builder
+from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -56,6 +59,12 @@ VERDICTS: Final = {
     "deny": Ruling.DENY,
     "cancel": Ruling.CANCEL,
 }
+_RESOLVE_ACTIONS: Final = {
+    Ruling.LET_GO: ResolveAction.RELEASE,
+    Ruling.DENY: ResolveAction.DENY,
+    Ruling.CANCEL: ResolveAction.CANCEL,
+}
+_KINDS: Final[tuple[type[Decide | Resolve], ...]] = Decide, Resolve
 
 log = structlog.get_logger("tallystick.books.pages")
 
@@ -79,11 +88,11 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
     """Build the unsigned decision and render the page on which the reviewer signs it."""
     said = await read_submit_form(visit)
     known = await visit.ask(_load_case, _digest(visit))
-    if not _can_sign(visit):
+    if not may_sign(visit):
         return await _render_case(
             visit, "Your token does not allow decisions on this payment.", 403
         )
-    case, payment = known.case, known.case.payment
+    case = known.case
     chosen = said.get("account", "").strip()
     genesis = visit.pages.books.genesis
     ruling = VERDICTS.get(said.get("verdict", ""))
@@ -98,20 +107,11 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
             chosen,
         )
     try:
-        draft = hold_builder.decide(
-            Terms.of(genesis),
-            account=parse_account(chosen),
-            payment=TxDigest(case.digest),
-            creditor=AccountId(present(payment.payee, "held payment has no payee").account),
-            asset=present(payment.asset, "held payment has no asset").code,
-            amount_minor=present(payment.asked_minor, "held payment has no amount"),
-            ruling=ruling,
-            id=PaymentId(token_bytes(32)),
-            now_ms=visit.now_ms,
-            valid_for_ms=VALID_MS,
-        )
+        draft = await _decision(visit, case, ruling, parse_account(chosen))
     except Refused as refused:
         return await _render_case(visit, refused.detail, 400, chosen)
+    if draft is None:
+        return redirect(f"/waiting/{case.digest.hex()}")
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     return visit.page(
         "decide_sign.html",
@@ -125,6 +125,34 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
     )
 
 
+async def _decision(
+    visit: PageRequest, case: Case, ruling: Ruling, account: AccountId
+) -> Decide | Resolve | None:
+    """Build the unsigned decision: a `Resolve` for an instruction, and otherwise a `Decide`.
+
+    Return None if the account has already made this decision on the instruction.
+    """
+    payment = case.payment
+    asset = present(payment.asset, "held payment has no asset")
+    if case.legs:
+        total = sum(leg.asked_minor or 0 for leg in case.legs if leg.asset == asset)
+        pending = PendingKey(payment.payer.account, payment.id, case.digest, asset.code, total)
+        draft, made = await resolution(visit, pending, _RESOLVE_ACTIONS[ruling], account)
+        return draft if made is None else None
+    return hold_builder.decide(
+        Terms.of(visit.pages.books.genesis),
+        account=account,
+        payment=TxDigest(case.digest),
+        creditor=AccountId(present(payment.payee, "held payment has no payee").account),
+        asset=asset.code,
+        amount_minor=present(payment.asked_minor, "held payment has no amount"),
+        ruling=ruling,
+        id=PaymentId(token_bytes(32)),
+        now_ms=visit.now_ms,
+        valid_for_ms=VALID_MS,
+    )
+
+
 async def send(visit: PageRequest) -> web.StreamResponse:
     """Submit the signed decision, then show the updated case.
 
@@ -135,7 +163,7 @@ async def send(visit: PageRequest) -> web.StreamResponse:
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        draft, signed = signed_by_wallet(said, Decide, Digester(domain))
+        draft, signed = signed_by_wallet(said, _KINDS, Digester(domain))
     except Refused as refused:
         return await _render_case(visit, refused.detail, 400)
     if draft.payment != _digest(visit):
@@ -158,8 +186,7 @@ async def send(visit: PageRequest) -> web.StreamResponse:
             )
     if fault:
         return await _render_case(visit, fault, status)
-    page = f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}"
-    return web.Response(status=303, headers={hdrs.LOCATION: page})
+    return redirect(f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}")
 
 
 async def _submit_decision(visit: PageRequest, signed: Signed) -> tuple[int, str, int]:
@@ -206,7 +233,7 @@ async def _render_case(
     known = await ask(
         visit.request, lambda look: _load_case(for_people(look), visit.viewer, digest)
     )
-    decides = known.case.ended is None and _can_sign(visit)
+    decides = known.case.ended is None and may_sign(visit)
     is_refresh = "HX-Request" in visit.request.headers
     payer = known.case.payment.payer
     bank = ParticipantId(present(payer.participant, "held payment has no payer bank"))
@@ -230,12 +257,6 @@ async def _render_case(
         fault=fault,
         poll=None if known.case.ended else f"/waiting/{digest.hex()}",
     )
-
-
-def _can_sign(visit: PageRequest) -> bool:
-    """Return whether the user can submit a decision. Supervisors have read-only access."""
-    can_submit = bool(visit.identity.token) and PAYING in visit.request.app
-    return can_submit and not visit.viewer.everything
 
 
 async def _reviewers(visit: PageRequest, bank: int, root: bytes) -> tuple[bytes, ...]:

@@ -23,11 +23,12 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions import Instruction, Transfer
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.payee_directory import resolve_payee
 from tallystick.services.books.queries import accounts_of, asset_codes
+from tallystick.services.books.queries.instructions import issued_assets
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
@@ -48,6 +49,7 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
@@ -61,6 +63,7 @@ ATTEMPTS_MAX: Final = 1_000
 ones.
 """
 _FORM: Final = Tag(b"tallystick/payment-form")
+_KINDS: Final[tuple[type[Transfer | Instruction], ...]] = Transfer, Instruction
 
 log = structlog.get_logger("tallystick.books.pages")
 
@@ -78,6 +81,10 @@ class TransactionSubmitter(Protocol):
         """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
         invalid, or another `WalletError` if the keys cannot be fetched.
         """
+        ...
+
+    async def check_split(self, request: PaymentRequest2, token: str) -> None:
+        """Verify that a current key of the payee signed a split. Raises as `check_badge` does."""
         ...
 
     async def reviewers(self, bank: int, token: str) -> Sequence[bytes]:
@@ -159,11 +166,11 @@ def sign_page(
     visit: PageRequest,
     terms: Terms,
     wish: PaymentFormInput,
-    transfer: Transfer,
+    transfer: Transfer | Instruction,
     asked: object | None = None,
     payee: Party | None = None,
 ) -> web.Response:
-    """Render the page on which the user reviews and signs a transfer.
+    """Render the page on which the user reviews and signs a payment.
 
     `asked` is the payment request being paid, if any. `payee` holds what the user's bank knows
     about the payee.
@@ -175,7 +182,7 @@ def sign_page(
         wish=wish,
         asked=asked,
         payee=payee,
-        amount=terms.text(transfer.amount_minor, transfer.asset),
+        amount=_input_of(terms, transfer).amount,
         transaction=encode(transfer).hex(),
         typed=json.encode(json_safe_typed_data(typed_data(domain, transfer))).decode(),
         chain=hex(domain.chain),
@@ -193,19 +200,12 @@ async def send(visit: PageRequest) -> web.StreamResponse:
     genesis = visit.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        transfer, signed = signed_by_wallet(said, Transfer, Digester(domain))
+        transfer, signed = signed_by_wallet(said, _KINDS, Digester(domain))
     except Refused as refused:
         return await _render_retry(
             visit, PaymentFormInput(), said, FormError(NOT_PAID_TITLE, refused.detail)
         )
-    terms = Terms.of(genesis)
-    wish = PaymentFormInput(
-        payer=transfer.account.hex(),
-        payee=transfer.creditor.hex(),
-        amount=terms.text(transfer.amount_minor, transfer.asset),
-        asset=transfer.asset,
-        id=transfer.id.hex(),
-    )
+    wish = _input_of(Terms.of(genesis), transfer)
     await _note_reference(visit, transfer, said.get("reference", ""))
     try:
         outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
@@ -237,7 +237,21 @@ async def send(visit: PageRequest) -> web.StreamResponse:
     return web.Response(status=303, headers={hdrs.LOCATION: page})
 
 
-async def _note_reference(visit: PageRequest, transfer: Transfer, reference: str) -> None:
+def _input_of(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
+    """Return the form values that describe a payment. A split has its total and no payee."""
+    if isinstance(payment, Transfer):
+        payee, asset, minor = payment.creditor.hex(), payment.asset, payment.amount_minor
+    else:
+        first = payment.legs[0]
+        payee = first.creditor.hex() if len(payment.legs) == 1 else ""
+        asset, minor = first.asset, payment.totals().get(first.asset, 0)
+    amount = terms.text(minor, asset)
+    return PaymentFormInput(payment.account.hex(), payee, amount, asset, payment.id.hex())
+
+
+async def _note_reference(
+    visit: PageRequest, transfer: Transfer | Instruction, reference: str
+) -> None:
     """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
     failure does not block the payment.
     """
@@ -264,7 +278,11 @@ _EXPIRED: Final = (
 
 
 def _render_outcome_unknown(
-    visit: PageRequest, wish: PaymentFormInput, transfer: Transfer, said: dict[str, str], why: str
+    visit: PageRequest,
+    wish: PaymentFormInput,
+    transfer: Transfer | Instruction,
+    said: dict[str, str],
+    why: str,
 ) -> web.Response:
     """Render the page for a payment whose outcome is unknown, with a button to check again."""
     return visit.page(
@@ -311,6 +329,7 @@ async def _form(
         wish=wish,
         accounts=accounts,
         assets=assets,
+        is_issuer=bool(await visit.ask(issued_assets)),
         fault=fault,
         occasion=token_bytes(32).hex(),
     )

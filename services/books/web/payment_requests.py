@@ -1,7 +1,6 @@
-"""Pages for paying a payment request and for creating one.
+"""Pages for paying a payment request: a plain payment, an authorization or a split.
 
-The payer sees the payee's identity as signed by the payee's bank. The payee gets the request as
-text, a link and a QR code.
+The payer sees the payee's identity as signed by the payee's bank. `request_form` creates requests.
 
 Requests are sent in form bodies, never in URLs, to keep them out of logs. Each attempt's
 idempotency key is derived from the request and the payer, so two tabs sign the same key and the
@@ -9,16 +8,17 @@ ledger pays only once. `payment_form` handles signing and submission, and `Payme
 the format.
 """
 
-from contextlib import suppress
 from dataclasses import dataclass
 from secrets import token_bytes
-from typing import Final
 
 from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transfer
 from tallystick.services.books.queries import asset_codes
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
@@ -35,20 +35,17 @@ from tallystick.services.books.web.payment_form import (
     sign_page,
 )
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.wallet.core import tx_builder
-from tallystick.wallet.core.payee_credential import Badge, check_badge
+from tallystick.wallet.core import instruction_builder, tx_builder
 from tallystick.wallet.core.payment_request import (
     ENDED,
     PaymentRequest,
+    PaymentRequest2,
     amount_to_pay,
-    check_reference,
     check_request,
+    legs_for,
 )
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, Unreachable
-
-DAYS_MAX: Final = 3_650
-DAY_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,24 +86,51 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
         if visit.now_ms >= request.until_ms:
             raise Refused(RejectReason.SETTLE_BY_PASSED, ENDED)
         amount = terms.text(minor, request.asset)
-        transfer = tx_builder.transfer(
-            terms,
-            account=account,
-            creditor=request.payee,
-            amount=amount,
-            asset=request.asset,
-            id=id_,
-            now_ms=visit.now_ms,
-            valid_for_ms=min(VALID_MS, terms.max_validity_ms),
-            settle_by_ms=request.until_ms,
-            payload_root=request.commitment,
-        )
+        transfer = _payment(terms, request, account, minor, id_, visit.now_ms)
     except (Refused, ValueError) as refused:
         return await _shown(
             visit, text, getattr(refused, "detail", "The form data is invalid."), payer
         )
     wish = PaymentFormInput(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
     return sign_page(visit, terms, wish, transfer, asked)
+
+
+def _payment(
+    terms: Terms,
+    request: PaymentRequest,
+    account: AccountId,
+    minor: int,
+    id_: PaymentId,
+    now_ms: int,
+) -> Transfer | Instruction:
+    """Build the unsigned payment. Only an authorization can settle after the request expires."""
+    valid_for_ms = min(VALID_MS, terms.max_validity_ms)
+    if request.form == 1:
+        return tx_builder.transfer(
+            terms,
+            account=account,
+            creditor=request.payee,
+            amount=terms.text(minor, request.asset),
+            asset=request.asset,
+            id=id_,
+            now_ms=now_ms,
+            valid_for_ms=valid_for_ms,
+            settle_by_ms=request.until_ms,
+            payload_root=request.commitment,
+        )
+    is_manual = request.capture == "manual"
+    lasts_ms = min(request.until_ms - now_ms, bounds.PENDING_MS_MAX)
+    return instruction_builder.instruction(
+        terms,
+        legs_for(request, account, minor),
+        account=account,
+        id=id_,
+        now_ms=now_ms,
+        valid_for_ms=min(valid_for_ms, lasts_ms),
+        settle_by_ms=now_ms + (request.capture_within_s * 1_000 if is_manual else lasts_ms),
+        request=request.commitment,
+        capturer=request.payee if is_manual else NO_ACCOUNT,
+    )
 
 
 def _amount(terms: Terms, said: dict[str, str], asset: str) -> str | None:
@@ -145,9 +169,6 @@ def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
     """
     genesis = visit.pages.books.genesis
     request = PaymentRequest.read(text)
-    if request.form != 1:
-        detail = "This request is for an authorization or a split. Pay it with `tallystick pay`."
-        raise Refused(RejectReason.BAD_FIELD, detail)
     bank = check_request(request, genesis, terms.chain, visit.now_ms).name
     minor = request.amount_minor
     return DisplayedRequest(request, bank, terms.text(minor, request.asset) if minor else "")
@@ -155,68 +176,13 @@ def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
 
 async def _confirm(visit: PageRequest, request: PaymentRequest) -> None:
     """Raise `Refused` unless the payee credential is signed with the current keys of the payee's
-    bank.
+    bank, and a split with a current key of the payee.
     """
     try:
-        await visit.request.app[PAYING].check_badge(request.badge, visit.identity.token)
+        nodes, token = visit.request.app[PAYING], visit.identity.token
+        await nodes.check_badge(request.badge, token)
+        if isinstance(request, PaymentRequest2) and request.split:
+            await nodes.check_split(request, token)
     except (Unreachable, Denied) as error:
         detail = f"The payee cannot be verified right now. {error.sentence}"
         raise Refused(RejectReason.NOT_READY, detail) from None
-
-
-async def new_request_form(visit: PageRequest) -> web.StreamResponse:
-    """Render the form for creating a payment request."""
-    return await _render_request_form(visit, {})
-
-
-async def make(visit: PageRequest) -> web.StreamResponse:
-    """Create a payment request and show it as text, a link and a QR code. The request is not
-    stored.
-    """
-    said = await read_submit_form(visit)
-    try:
-        made = _request_from_form(visit, await visit.ask(asset_codes), said)
-        with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
-            await visit.request.app[PAYING].check_badge(made.badge, visit.identity.token)
-    except Refused as refused:
-        return await _render_request_form(visit, said, refused.detail)
-    origin = f"https://{visit.request.host}"
-    return await _render_request_form(
-        visit, said, made=made, link=made.link(origin), picture=made.svg(origin)
-    )
-
-
-def _request_from_form(
-    visit: PageRequest, assets: tuple[str, ...], said: dict[str, str]
-) -> PaymentRequest:
-    genesis = visit.pages.books.genesis
-    terms = Terms.of(genesis).with_assets(assets)
-    badge = Badge.read(said.get("badge", ""))
-    check_badge(badge, genesis, visit.now_ms)
-    days = said.get("days", "").strip()
-    if not (days.isascii() and days.isdecimal() and len(days) <= 5 and 1 <= int(days) <= DAYS_MAX):
-        raise Refused(RejectReason.BAD_FIELD, f"Enter a validity period of 1 to {DAYS_MAX} days.")
-    asset, now_s = terms.known_asset(said.get("asset", "")), visit.now_ms // 1_000
-    amount = _amount(terms, said, asset)
-    return PaymentRequest(
-        1,
-        terms.chain,
-        badge,
-        asset,
-        terms.minor(amount, asset) if amount else 0,
-        "several" in said,
-        now_s,
-        min(now_s + int(days) * DAY_S, badge.until_s),
-        token_bytes(16),
-        check_reference(said.get("reference", "").strip()),
-    )
-
-
-async def _render_request_form(
-    visit: PageRequest, said: dict[str, str], fault: str = "", **made: object
-) -> web.Response:
-    as_of, _, assets = await visit.ask(payment_form_options)
-    made = {"made": None} | made
-    return visit.page(
-        "ask.html", as_of, 400 if fault else 200, said=said, assets=assets, fault=fault, **made
-    )

@@ -22,6 +22,7 @@ from tallystick.services.books.queries import (
     payments,
 )
 from tallystick.services.books.queries.fraud_alerts import fraud_alert_for
+from tallystick.services.books.queries.instructions import SignedInstruction, instruction_of
 from tallystick.services.books.queries.payee_names import for_people
 from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX, refunds_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -79,6 +80,7 @@ class _Page(NamedTuple):
     still: Usage | None
     notice: FraudAlertView | None
     sequel: KnownPayment | None
+    signed: SignedInstruction | None
 
 
 async def one(visit: PageRequest) -> web.StreamResponse:
@@ -103,9 +105,10 @@ async def one(visit: PageRequest) -> web.StreamResponse:
             _allowance(look, visit.viewer, found),
             fraud_alert_for(look, visit.viewer, found),
             find_resubmission(for_people(look), visit.viewer, found.payer.account, found),
+            instruction_of(for_people(look), visit.viewer, found),
         )
 
-    as_of, found, changes, refunds, still, notice, sequel = await ask(visit.request, work)
+    as_of, found, changes, refunds, still, notice, sequel, signed = await ask(visit.request, work)
     return visit.page(
         "payment.html",
         as_of,
@@ -117,6 +120,7 @@ async def one(visit: PageRequest) -> web.StreamResponse:
         notice=notice,
         judges=can_record_disposition(visit),
         sequel=sequel,
+        signed=signed,
         settled=found.status is Status.SETTLED,
         before=BEFORE in visit.request.query,
         has_ended=found.waited is not None and found.waited.ended is not None,

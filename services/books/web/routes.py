@@ -23,6 +23,7 @@ from tallystick.services.books.web import (
     compliance,
     control_lists,
     control_signing,
+    deals,
     downloads,
     fraud_alerts,
     hold_review,
@@ -33,9 +34,13 @@ from tallystick.services.books.web import (
     payment_form,
     payment_requests,
     payments,
+    pending_payments,
     queue_actions,
     queue_page,
+    redemption,
+    request_form,
     search,
+    signed_actions,
     statement_proofs,
     supervision,
     treasury,
@@ -88,6 +93,8 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/payments/{place}/receipt", payments.receipt),
     # reached after sign-in if the session expired during a POST
     ("/payments/{place}/verdict", payments.one),
+    ("/pending", pending_payments.listed),
+    ("/pending/{digest}", pending_payments.one),
     ("/accounts", account_list.listed),
     ("/accounts/file", downloads.accounts_file),
     ("/accounts/{account}", treasury.account),
@@ -103,6 +110,17 @@ _AUTHENTICATED_PAGES: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/payees/remove", payees.listed),
     ("/search", search.search),
 )
+
+_SIGNING_FORMS: Final[tuple[tuple[str, PageHandler, PageHandler], ...]] = (
+    ("/ask", request_form.form, request_form.make),
+    ("/ask/signed", request_form.form, request_form.add_signature),
+    ("/deals", deals.form, deals.review),
+    ("/deals/sign", deals.form, deals.prepare),
+    ("/redeem", redemption.form, redemption.prepare),
+    ("/submit", pending_payments.listed, signed_actions.send),
+)
+"""Each path with its handlers for GET and POST. A session that expires during a POST leads to the
+GET handler after sign-in."""
 
 _CONTROL_FORMS: Final[tuple[tuple[str, PageHandler], ...]] = (
     ("/accounts/{account}/controls", account_controls.prepare),
@@ -165,9 +183,13 @@ def add_pages(
             (hdrs.METH_POST, "/pay/request", require_sign_in(payment_requests.show)),
             (hdrs.METH_GET, "/pay/request/sign", require_sign_in(payment_form.form)),
             (hdrs.METH_POST, "/pay/request/sign", require_sign_in(payment_requests.prepare)),
-            (hdrs.METH_GET, "/ask", require_sign_in(payment_requests.new_request_form)),
-            (hdrs.METH_POST, "/ask", require_sign_in(payment_requests.make)),
         ]
+        for path, show, submit in _SIGNING_FORMS:
+            routes.append((hdrs.METH_GET, path, require_sign_in(show)))
+            routes.append((hdrs.METH_POST, path, require_sign_in(submit)))
+        routes.append(
+            (hdrs.METH_POST, "/pending/{digest}", require_sign_in(pending_payments.prepare))
+        )
         routes += [(hdrs.METH_POST, path, require_sign_in(page)) for path, page in _CONTROL_FORMS]
     routes += [
         (hdrs.METH_GET, "/sign-in", login.sign_in_page),

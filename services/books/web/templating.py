@@ -247,7 +247,14 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     payees = (Tab("/payees", "Payees"),) if has_directory else ()
     if viewer.may_see(ComplianceDetail.CASES, compliance=identity.compliance):
         first = (*first[:2], Tab("/cases", "Cases"), *first[2:])
-    return (*first, Tab("/payments", "Payments"), Tab("/accounts", "Accounts"), *payees, *pays)
+    return (
+        *first,
+        Tab("/payments", "Payments"),
+        Tab("/pending", "Pending"),
+        Tab("/accounts", "Accounts"),
+        *payees,
+        *pays,
+    )
 
 
 def _html(text: str | Markup, status: int) -> web.Response:
