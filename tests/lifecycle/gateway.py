@@ -55,6 +55,7 @@ BY_TEXT = {
 
 
 class Pacs(Sender):
+    features: ClassVar = {"hold", "queue"}
     omits: ClassVar = ("amount",)
     _said = ""
     """The XML of the latest responses."""

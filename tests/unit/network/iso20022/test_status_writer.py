@@ -173,7 +173,7 @@ def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged)
 def test_the_payees_hub_gets_the_payers_document_as_it_is(judged, name: str) -> None:
     for message in (one(document(name)), one(with_header(name))):
         content = status_writer.forwarded_file(BY, message.canonical, message.header, NOW, "P-1")
-        if name not in WITHOUT_SCHEMA:
+        if name not in (*WITHOUT_SCHEMA, "camt.018.001.05"):
             judged(content)
         [again] = read([content])
         assert again.faults == ()

@@ -191,7 +191,7 @@ async def test_a_camt_report_omits_it_and_states_the_ledgers_balance(later: Scen
 
 
 async def test_no_other_difference_in_a_camt_report_is_tolerated(scene: Scene) -> None:
-    await scene.rewrite("entries", amount_minor=7)
+    await scene.rewrite("payments", amount_minor=7)
     with pytest.raises(InvariantError):
         await scene.report()
 
