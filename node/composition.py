@@ -4,18 +4,16 @@
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
 import structlog
 from aiohttp import web
 
-from tallystick.common.background_tasks import in_background
 from tallystick.network.handshake import PROTOCOL_VERSION, Hello, role_of
 from tallystick.network.transport.peer_connections import Links, ListenAddress
 from tallystick.network.transport.tls import Identity
@@ -34,17 +32,20 @@ from tallystick.node.api.state_metrics import (
     register_peer_metrics,
     register_state_metrics,
 )
+from tallystick.node.components import (
+    open_node_store,
+    pruning_components,
+    rekeying_components,
+    removal_watcher,
+    snapshot_components,
+)
 from tallystick.node.config import NodeConfig, changes, load_config
 from tallystick.node.core.allowed_peers import may_connect
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.replica import Replica
-from tallystick.node.maintenance.atomic_swap import unfinished
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
-from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import IDLE_PAUSE_DIVISOR, Pruner, archiving
-from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
@@ -55,7 +56,6 @@ from tallystick.node.preflight import (
     checkpoint_signer,
     genesis_of,
     peers_of,
-    removal_message,
 )
 from tallystick.node.runtime.checkpoint_key import NodeSigners
 from tallystick.node.runtime.clock import Clock, WallClock
@@ -75,12 +75,7 @@ from tallystick.node.runtime.signature_workers import (
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
 from tallystick.node.runtime.vote_signer import FileVoteSigner
-from tallystick.node.storage.encrypted_store import SealedStore
 from tallystick.node.storage.guard_file import GuardFile
-from tallystick.node.storage.key_encryption_key import KeyEncryption
-from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
-from tallystick.node.storage.key_sources import open_keys
-from tallystick.node.storage.store_factory import NodeStore, open_store
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import watch_expiring
 from tallystick.server.http.https_server import ApiServer
@@ -91,9 +86,6 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import limits_of
 
 CoreT = TypeVar("CoreT")
-
-REMOVAL_CHECK_SECONDS = 1.0
-"""Interval between checks for peers reporting that this validator was removed."""
 
 _log = structlog.get_logger("node")
 
@@ -151,7 +143,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
     with ExitStack() as opened:
         guard = GuardFile(present(config.guard, "validator has no double-sign guard"))
         opened.callback(guard.close)
-        store = _store(config)
+        store = open_node_store(config)
         opened.callback(store.close)
         replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
         checkpoint_key = None if checkpoints is None else checkpoints.public_key
@@ -179,9 +171,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         )
         listener = world.listener(parts, make_app(parts, ROUTES))
         more = (
-            *_rekeying(config, store),
-            *_pruning(config, replica.ledger, store, driver),
-            _removal_watcher(config, replica.ledger, world.links),
+            *rekeying_components(config, store),
+            *pruning_components(config, replica.ledger, store, driver),
+            removal_watcher(config, replica.ledger, world.links),
             *((Component("scores", _nothing, scored.close),) if scored else ()),
         )
         return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
@@ -197,7 +189,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
     genesis = genesis_of(config)
     world = _SharedComponents(config, genesis, clock)
     with ExitStack() as opened:
-        store = _store(config)
+        store = open_node_store(config)
         opened.callback(store.close)
         follower = _construct_core(
             lambda: Follower(NodeId(config.id), genesis, store, clock.steady_ms())
@@ -216,9 +208,9 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
         listener = world.listener(parts, make_observer_app(parts))
         looking = Component("observer", observer.start, observer.stop)
         more = (
-            *_rekeying(config, store),
-            *_pruning(config, follower.ledger, store, driver),
-            *_snapshots(config, follower.ledger, store),
+            *rekeying_components(config, store),
+            *pruning_components(config, follower.ledger, store, driver),
+            *snapshot_components(config, follower.ledger, store),
             looking,
         )
         wait_halted = partial(observer.wait_for_fatal_halt, driver.wait_halted)
@@ -447,97 +439,3 @@ def _construct_core(make: Callable[[], CoreT]) -> CoreT:
             f"a stored record cannot be read ({refused}): run `tallystick ledger verify` to "
             "locate it"
         ) from None
-
-
-def _prepare_data_folder(folder: Path) -> Path:
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if (sentence := unfinished(folder)) is not None:
-        raise OperationalError(sentence)
-    return folder
-
-
-def _store(config: NodeConfig) -> NodeStore:
-    """Open the node's database with the keys configured in [storage]."""
-    keys = open_keys(config.storage.sources, config.source.parent)
-    ignore_rekey_signal()
-    return open_store(
-        _prepare_data_folder(config.data), keys, f"`tallystick node seal --config {config.source}`"
-    )
-
-
-def _rekeying(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
-    """Return the key rotation component if the store is encrypted. It reloads the configuration to
-    find the new key.
-    """
-    if not isinstance(store, SealedStore):
-        return ()
-
-    def keys() -> Sequence[KeyEncryption]:
-        now = load_config(config.source)
-        return open_keys(now.storage.sources, now.source.parent)
-
-    rekeying = KeyRotationService(store, keys)
-    return (Component("rekeying", rekeying.start, rekeying.stop),)
-
-
-def _removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> Component:
-    """Return a background component that stops the node once enough peers report that it was
-    removed from the validator set.
-
-    More than f peers must report this, so that at least one of them is honest. A validator that was
-    removed while offline cannot learn this from its own ledger.
-    """
-
-    async def look() -> None:
-        while True:
-            await asyncio.sleep(REMOVAL_CHECK_SECONDS)
-            members = ledger.members
-            say_so = sum(1 for peer in links.put_out_by if peer in members)
-            if config.id in members and say_so > len(members) - members.quorum:
-                raise OperationalError(f"{say_so} validators report that {removal_message(config)}")
-
-    looking: list[asyncio.Task[None]] = []
-
-    async def start() -> None:
-        looking.append(in_background(look(), "standing"))
-
-    async def stop() -> None:
-        looking[0].cancel()
-        await asyncio.wait(looking)
-
-    return Component("standing", start, stop)
-
-
-def _pruning(
-    config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
-) -> tuple[Component, ...]:
-    """Return the pruning component if an archive is configured. Archive files are encrypted with
-    the store's current key.
-    """
-    folder = config.storage.archive
-    if folder is None:
-        return ()
-
-    def archive() -> Archive:
-        return Archive(folder, _current_key(store))
-
-    keep_ms = config.storage.keep_days * 86_400_000
-    gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
-    next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
-    pruner = Pruner(next_gone, driver.forget, gather_s)
-    return (Component("pruning", pruner.start, pruner.stop),)
-
-
-def _snapshots(config: NodeConfig, ledger: Ledger, store: NodeStore) -> tuple[Component, ...]:
-    """Return the component that writes state snapshots, if their folder is configured."""
-    storage = config.storage
-    if storage.snapshots is None:
-        return ()
-    limits = storage.snapshot_interval_s * 1_000, storage.snapshots_mb_max * 1_000_000
-    policy = SnapshotPolicy(storage.snapshots, *limits)
-    keeper = SnapshotKeeper(ledger, store, policy, partial(_current_key, store))
-    return (Component("snapshots", keeper.start, keeper.stop),)
-
-
-def _current_key(store: NodeStore) -> tuple[KeyEncryption, ...]:
-    return (store.ring.key_encryption,) if isinstance(store, SealedStore) else ()

@@ -8,41 +8,29 @@ marked `served_by_observer`, and requires `read:all` for the protected ones.
 from dataclasses import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api import control_schemas, schemas
+from tallystick.node.api import schemas
+from tallystick.node.api.route_terms import (
+    ALL_READERS,
+    ANYBODY_KNOWN,
+    LOOKUP,
+    NEEDED,
+    OPERATORS,
+    READ,
+    READERS,
+    SUBMITTERS,
+)
+from tallystick.node.api.state_routes import STATE_ROUTES
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 
-_SUBMITTERS = frozenset({Scope.SUBMIT})
-_READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-_ACCOUNT_READERS = _READERS | {Scope.READ_ACCOUNTS}
-_ALL_READERS = frozenset({Scope.READ_ALL})
-_ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
-"""Scopes that may read network-wide data, such as the genesis document and checkpoints."""
-_OPERATORS = frozenset({Scope.OPERATE})
-_LOOKUP = (
-    RejectReason.BAD_REQUEST,
-    RejectReason.NOT_FOUND,
-    RejectReason.NOT_CONFIRMED,
-    RejectReason.OVERLOADED,
-    RejectReason.NOT_READY,
-)
-_OWN_LOOKUP = (*_LOOKUP, RejectReason.FOREIGN_ACCOUNT)
-_NEEDED = "Required."
 _DEADLINE = (
     "valid_until_ms",
     (
         "The transaction's deadline, if known. A node that has pruned old blocks needs it to rule "
         "out that the transaction was in one of them."
-    ),
-)
-_READ = (
-    "read",
-    (
-        '"quorum": respond only after a quorum confirms that this node has every final block. '
-        '"local" (default): respond immediately.'
     ),
 )
 _BATCHES = (
@@ -79,7 +67,7 @@ ROUTES: tuple[Route, ...] = (
         "submit",
         "POST",
         "/v1/transactions",
-        _SUBMITTERS,
+        SUBMITTERS,
         "Submit one or more signed transactions and wait until they reach the requested state.",
         schemas.TransactionsResponse,
         request=schemas.TransactionsRequest,
@@ -102,7 +90,7 @@ ROUTES: tuple[Route, ...] = (
         "receipt",
         "GET",
         "/v1/receipts/{account}/{id}",
-        _READERS,
+        READERS,
         "Get a transaction's receipt, which can be verified offline.",
         None,
         query=(
@@ -118,16 +106,16 @@ ROUTES: tuple[Route, ...] = (
                 ),
             ),
             _DEADLINE,
-            _READ,
+            READ,
         ),
         for_payer=True,
-        refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT, RejectReason.BELOW_SNAPSHOT),
+        refusals=(*LOOKUP, RejectReason.FOREIGN_ACCOUNT, RejectReason.BELOW_SNAPSHOT),
     ),
     Route(
         "used_ids",
         "POST",
         "/v1/accounts/{account}/ids",
-        _READERS,
+        READERS,
         "Check which ids an account has already used, for example before signing a list of "
         "payments again.",
         schemas.IdsResponse,
@@ -140,22 +128,22 @@ ROUTES: tuple[Route, ...] = (
         "absence",
         "GET",
         "/v1/absences/{account}/{id}",
-        _READERS,
+        READERS,
         "Get a proof that a transaction was never ordered and never can be. The proof is "
         "available once the time period (expiry window) that contains the transaction's deadline "
         "has closed.",
         None,
         query=(
-            ("digest", f"The transaction digest (32 bytes, hex). {_NEEDED}"),
+            ("digest", f"The transaction digest (32 bytes, hex). {NEEDED}"),
             (
                 "valid_until_ms",
-                f"The transaction's deadline, which is covered by the digest. {_NEEDED}",
+                f"The transaction's deadline, which is covered by the digest. {NEEDED}",
             ),
-            _READ,
+            READ,
         ),
         for_payer=True,
         refusals=(
-            *_LOOKUP,
+            *LOOKUP,
             RejectReason.ALREADY_ORDERED,
             RejectReason.FOREIGN_ACCOUNT,
             RejectReason.BELOW_SNAPSHOT,
@@ -165,153 +153,35 @@ ROUTES: tuple[Route, ...] = (
         "transaction",
         "GET",
         "/v1/transactions/{account}/{id}",
-        _READERS,
+        READERS,
         "Get the state of a transaction.",
         schemas.TransactionResponse,
-        query=(_DEADLINE, _READ),
+        query=(_DEADLINE, READ),
         for_payer=True,
-        refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT, RejectReason.BELOW_SNAPSHOT),
+        refusals=(*LOOKUP, RejectReason.FOREIGN_ACCOUNT, RejectReason.BELOW_SNAPSHOT),
     ),
-    Route(
-        "account",
-        "GET",
-        "/v1/accounts/{account}",
-        _ACCOUNT_READERS,
-        "Get an account's certified balances and remaining AML limits, with a proof.",
-        schemas.AccountResponse,
-        query=(_READ,),
-        refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT),
-    ),
-    Route(
-        "limits",
-        "GET",
-        "/v1/accounts/{account}/limits",
-        _ACCOUNT_READERS,
-        "Get the limit rows that apply to an account, their usage, and its reserved funds and "
-        "restrictions. A token bound to accounts gets only visible rows and reserved funds.",
-        control_schemas.LimitsResponse,
-        query=(_READ,),
-        refusals=_OWN_LOOKUP,
-    ),
-    Route(
-        "controls",
-        "GET",
-        "/v1/accounts/{account}/controls",
-        _READERS,
-        "Get the controls records of an account and its customer, with proofs. Only the account's "
-        "bank and supervisors may read them.",
-        None,
-        query=(_READ,),
-        refusals=_OWN_LOOKUP,
-    ),
-    Route(
-        "pending",
-        "GET",
-        "/v1/accounts/{account}/pending/{id}",
-        _ACCOUNT_READERS,
-        "Get the state record of a pending instruction, with a proof. Parties other than the payer "
-        "may read only an open authorization or deal.",
-        None,
-        query=(_READ,),
-        refusals=_OWN_LOOKUP,
-    ),
-    Route(
-        "deal",
-        "GET",
-        "/v1/accounts/{account}/deal",
-        _ACCOUNT_READERS,
-        "Get the state record of a deal in which the account is a debtor, with a proof.",
-        None,
-        query=(
-            ("request", f"The hash of the deal's name (32 bytes, hex). {_NEEDED}"),
-            ("counterparty", f"The other debtor's account (20 bytes, hex). {_NEEDED}"),
-            _READ,
-        ),
-        refusals=_OWN_LOOKUP,
-    ),
-    Route(
-        "address",
-        "GET",
-        "/v1/accounts/{account}/addresses/{address}",
-        _ANYBODY_KNOWN,
-        "Check whether an Ethereum address belongs to an account. The address belongs to the "
-        "account if the address's key alone can spend from the account, or if the account was "
-        "opened with only that key.",
-        schemas.AddressResponse,
-        query=(
-            (
-                "opened",
-                (
-                    "The ledger position of the transaction that opened the account, such as "
-                    "48210-17. Used if the account's key has since been replaced."
-                ),
-            ),
-        ),
-        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
-    ),
-    Route(
-        "root_keys",
-        "GET",
-        "/v1/banks/{bank}/keys",
-        _ANYBODY_KNOWN,
-        "Get the current keys and signing threshold of a bank's root account. The response "
-        "has no proof.",
-        schemas.RootKeysResponse,
-        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
-        served_by_observer=False,
-    ),
-    Route(
-        "account_key",
-        "GET",
-        "/v1/accounts/{account}/keys/{key}",
-        _ANYBODY_KNOWN,
-        "Check whether a public key is one of an account's current keys. The response has no proof.",
-        schemas.AccountKeyResponse,
-        refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
-        served_by_observer=False,
-    ),
-    Route(
-        "record",
-        "GET",
-        "/v1/records",
-        _ACCOUNT_READERS,
-        "Get a certified state record, or a proof that it does not exist, in the format that "
-        "`tallystick record verify` accepts.",
-        None,
-        query=(
-            (
-                "name",
-                (
-                    "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules`, "
-                    "`members`, `limits/USD`, `bank-limits/BANK/USD`, `bank-role/BANK/ROLE`, "
-                    f"`customer/BANK/PSEUDONYM`, `queue/BANK/USD` or `calendar/USD`. {_NEEDED}"
-                ),
-            ),
-            _READ,
-        ),
-        refusals=(*_LOOKUP, RejectReason.FOREIGN_ACCOUNT),
-    ),
+    *STATE_ROUTES,
     Route(
         "block",
         "GET",
         "/v1/blocks/{height}",
-        _ALL_READERS,
+        ALL_READERS,
         "Get a certified block's header, result, quorum certificate and transaction hashes (body "
         "ids).",
         schemas.BlockResponse,
-        query=(_READ,),
-        refusals=(*_LOOKUP, RejectReason.BELOW_SNAPSHOT),
+        query=(READ,),
+        refusals=(*LOOKUP, RejectReason.BELOW_SNAPSHOT),
     ),
     Route(
         "blocks",
         "GET",
         "/v1/blocks",
-        _ALL_READERS,
+        ALL_READERS,
         "Get a range of certified blocks with their transactions and outcomes, in storage format. "
         "The books service uses this route to follow the ledger.",
         None,
         query=(
-            ("from", f"The height of the first block. {_NEEDED}"),
+            ("from", f"The height of the first block. {NEEDED}"),
             (
                 "wait_ms",
                 (
@@ -327,7 +197,7 @@ ROUTES: tuple[Route, ...] = (
         "checkpoint_latest",
         "GET",
         "/v1/checkpoints/latest",
-        _ANYBODY_KNOWN,
+        ANYBODY_KNOWN,
         "Get the latest checkpoint, which has a quorum's aggregate BLS signature and can be "
         "verified offline.",
         None,
@@ -340,7 +210,7 @@ ROUTES: tuple[Route, ...] = (
         "checkpoint",
         "GET",
         "/v1/checkpoints/{height}",
-        _ANYBODY_KNOWN,
+        ANYBODY_KNOWN,
         "Get the checkpoint at a given height, if one exists.",
         None,
         query=(_FORM,),
@@ -352,13 +222,13 @@ ROUTES: tuple[Route, ...] = (
         "consistency",
         "GET",
         "/v1/history/consistency",
-        _ANYBODY_KNOWN,
+        ANYBODY_KNOWN,
         "Get a consistency proof (RFC 6962) that the history up to one certified height is a "
         "prefix of the history up to another.",
         schemas.ConsistencyResponse,
         query=(
-            ("from", f"A certified height. {_NEEDED}"),
-            ("to", f"A certified height that is at least `from`. {_NEEDED}"),
+            ("from", f"A certified height. {NEEDED}"),
+            ("to", f"A certified height that is at least `from`. {NEEDED}"),
         ),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
     ),
@@ -366,11 +236,11 @@ ROUTES: tuple[Route, ...] = (
         "links",
         "GET",
         "/v1/history/links",
-        _ANYBODY_KNOWN,
+        ANYBODY_KNOWN,
         "Get consecutive 32-byte block hashes (`links`), up to the response limit. The block "
         "hashes are the leaves of the Merkle tree over the ledger's history.",
         schemas.LinksResponse,
-        query=(("from", f"A certified height. {_NEEDED}"),),
+        query=(("from", f"A certified height. {NEEDED}"),),
         kinds=_BYTES_OR_JSON,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.BELOW_SNAPSHOT),
     ),
@@ -378,7 +248,7 @@ ROUTES: tuple[Route, ...] = (
         "status",
         "GET",
         "/v1/status",
-        _ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # a wallet reads it when it connects
+        ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # a wallet reads it when it connects
         "Get the node's status, including its height, view, peers and lag.",
         schemas.StatusResponse,
     ),
@@ -386,7 +256,7 @@ ROUTES: tuple[Route, ...] = (
         "why_stalled",
         "GET",
         "/v1/why-stalled",
-        _ALL_READERS,
+        ALL_READERS,
         "Diagnose a consensus stall: which validators the node is waiting for, since when, "
         "and what would resolve it.",
         schemas.WhyStalledResponse,
@@ -395,7 +265,7 @@ ROUTES: tuple[Route, ...] = (
         "hand_over",
         "POST",
         "/v1/operations/hand-over",
-        _OPERATORS,
+        OPERATORS,
         "Transfer leadership to another validator. This node must be the current leader.",
         schemas.HandOverResponse,
         query=(
@@ -408,12 +278,12 @@ ROUTES: tuple[Route, ...] = (
         "ready",
         "POST",
         "/v1/operations/ready",
-        _OPERATORS | _SUBMITTERS,
+        OPERATORS | SUBMITTERS,
         "Get this validator's signed statement that it is ready for a protocol level, which "
         "the governor needs for an upgrade. With the `submit` scope, only the governor's "
         "token is accepted.",
         schemas.ReadyForLevelResponse,
-        query=(("level", f"The network's next protocol level. {_NEEDED}"),),
+        query=(("level", f"The network's next protocol level. {NEEDED}"),),
         refusals=(RejectReason.BAD_REQUEST, RejectReason.WRONG_LEVEL, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
@@ -421,7 +291,7 @@ ROUTES: tuple[Route, ...] = (
         "evidence",
         "GET",
         "/v1/evidence",
-        _ALL_READERS,
+        ALL_READERS,
         "Get evidence against validators that signed conflicting consensus messages. The "
         "evidence can be verified offline.",
         schemas.EvidenceResponse,
@@ -440,7 +310,7 @@ ROUTES: tuple[Route, ...] = (
         "backup",
         "GET",
         "/v1/operations/backup",
-        _OPERATORS,
+        OPERATORS,
         "Stream a point-in-time backup of the certified ledger, in the framed format that "
         "`tallystick ledger backup` reads.",
         schemas.BackupResponse,
@@ -448,7 +318,7 @@ ROUTES: tuple[Route, ...] = (
         refusals=(RejectReason.OVERLOADED, RejectReason.NOT_READY),
         served_by_observer=False,
     ),
-    Route("genesis", "GET", "/v1/genesis", _ANYBODY_KNOWN, "Get the genesis document.", None),
+    Route("genesis", "GET", "/v1/genesis", ANYBODY_KNOWN, "Get the genesis document.", None),
     Route(
         "healthz",
         "GET",
@@ -488,7 +358,7 @@ def observer_routes() -> tuple[Route, ...]:
     return tuple(
         route
         if route.scopes in (None, METRICS_READERS)
-        else replace(route, scopes=_ALL_READERS, for_payer=False)
+        else replace(route, scopes=ALL_READERS, for_payer=False)
         for route in ROUTES
         if route.served_by_observer
     )
