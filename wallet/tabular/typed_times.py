@@ -6,6 +6,7 @@ Unlike `date_parser`, this module does not convert them to instants, so it needs
 import re
 import unicodedata
 from datetime import date, timedelta
+from decimal import Decimal
 from typing import Final
 
 from tallystick.network.wire.errors import Refused
@@ -94,8 +95,8 @@ def duration_in(text: str) -> timedelta | None:
     found = _DURATION.fullmatch(_plain(text))
     if found is None or not any(found.groups()):
         return None
-    hours, minutes, seconds = (float((each or "0").replace(",", ".")) for each in found.groups())
-    return timedelta(hours=hours, minutes=minutes, seconds=seconds)
+    hours, minutes, seconds = (Decimal((each or "0").replace(",", ".")) for each in found.groups())
+    return timedelta(seconds=int(hours * 3_600 + minutes * 60 + seconds))
 
 
 def _plain(text: str) -> str:
