@@ -100,6 +100,7 @@ nav:
       - operations/books-backup.md
       - operations/books-database.md
       - operations/books-cache.md
+      - operations/books-sharding.md
       - operations/checkpoints.md
       - guides/audit-replay.md
       - operations/load-balancing.md

@@ -108,7 +108,8 @@ def rebuild(config: Config, as_json: Json = False) -> None:
     complete.
 
     The books service can keep running during this command. User data such as references, webhooks
-    and notes is kept.
+    and notes is kept. If the setting `banks` has changed, the command applies it, and fetches the
+    blocks from the nodes again if it adds a bank. Restart the services afterwards.
     """
     from tallystick.services.books.config import load_config
     from tallystick.services.books.processes import run_rebuild
@@ -307,11 +308,17 @@ def init(
     port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7690,
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     as_json: Json = False,
+    banks: Annotated[
+        list[str] | None,
+        typer.Option("--bank", help="Store only this bank's data (name or number). Repeatable."),
+    ] = None,
 ) -> None:
     """Set up a books service for an existing network. Creates a TLS key and books.toml, and prints
     the entry to add to network.json.
     """
-    from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
+    from tallystick.services.books.bootstrap import NAME, BooksPlan, create_books_folder
+    from tallystick.services.books.sharding.shard import configured_shard
+    from tallystick.wallet.transport.network_file import NetworkFile
 
     if network.is_dir():
         network = network / "network.json"
@@ -321,13 +328,17 @@ def init(
         fail(as_json, f"{folder} is not empty")
     _check_files(network, token, jwks, as_json)
     try:
-        entry = create_books_folder(BooksPlan(folder, network, token, jwks, port, host))
+        shard = sorted(configured_shard(banks or (), NetworkFile.load(network).genesis) or ())
+        name = "-".join([NAME, *map(str, shard[:4])])
+        plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard))
+        entry = create_books_folder(plan)
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
-    shown = json.dumps({"books": [entry]}, indent=2)
+    listed = {"book_shards" if shard else "books": [entry]}
+    shown = json.dumps(listed, indent=2)
     print_result(
         as_json,
-        {"folder": str(folder), "books": [entry]},
+        {"folder": str(folder), **listed},
         f"{folder} is ready: tallystick books run --config {folder}/books.toml",
         f"Add this to {network} so that wallets can find the books service:",
         shown,

@@ -123,7 +123,7 @@ class Wallet(PaymentRequestsMixin, DealsMixin, QueuesMixin, ControlsMixin, Holds
             behind=self.network.endpoints if self.network.balancers else (),
         )
         self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms)
-        books = self.network.books_balancers or self.network.books
+        books = self.network.books_instances
         self.books = BooksClient(books, self.endpoints, self.checker, self.terms)
         """The client for the books service."""
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)

@@ -167,7 +167,7 @@ def _chosen(network: NetworkFile, only: Iterable[str]) -> Iterator[tuple[str, En
     kinds = {
         "member": network.endpoints,
         "observer": network.observers,
-        "books": network.books,
+        "books": (*network.books, *network.book_shards),
     }
     wanted = set(only)
     names = {entry.name for entries in kinds.values() for entry in entries}

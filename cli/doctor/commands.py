@@ -23,6 +23,12 @@ def doctor(
         ),
     ] = None,
     as_json: Json = False,
+    network: Annotated[
+        Path | None,
+        typer.Option(
+            "--network", help="Path to network.json, to also check that every bank has books."
+        ),
+    ] = None,
 ) -> None:
     """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
@@ -30,6 +36,10 @@ def doctor(
     if there are problems to fix (marked `mend`).
     """
     findings = list(_findings(config, as_json))
+    if network is not None:
+        from tallystick.cli.doctor.books_shards import diagnose_shards
+
+        findings.append(diagnose_shards(network))
     worst = max(finding.verdict for finding in findings)
     document = {
         "verdict": worst.name.lower(),

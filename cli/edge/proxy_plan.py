@@ -33,7 +33,7 @@ class HaproxyPlan:
         """
         document: dict[str, Any] = json.loads(self.network.read_text("utf-8-sig"))
         document["genesis"] = _seen_from(folder, self.network, document["genesis"])
-        for name in ("endpoints", "observers", "books"):
+        for name in ("endpoints", "observers", "books", "book_shards"):
             for entry in document.get(name, ()):
                 if isinstance(entry, dict) and entry.get("certificate"):
                     entry["certificate"] = _seen_from(folder, self.network, entry["certificate"])

@@ -9,7 +9,8 @@ from sqlalchemy import select
 
 from tallystick.cli.rules.history_sources import PaymentKey, ReplayHistory
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.block_store.block_ranges import blocks_from
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.block_store.block_ranges import NOT_WHOLE, blocks_from
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.queries.active_limits import limits_of_any_format
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -24,6 +25,8 @@ class BooksHistory(ReplayHistory):
     first = 1
 
     def __init__(self, look: ReadSnapshot) -> None:
+        if look.shard is not None:
+            raise OperationalError(NOT_WHOLE)
         self._look, self.genesis, self.height = look, look.genesis, look.as_of.height
 
     def limits(self) -> tuple[Limit, ...]:

@@ -43,7 +43,23 @@ export async function open(folder, { as = "", keystore, password, secret, signer
   const bearer = token ?? (existsSync(join(home, `tokens/${as}.jwt`)) ? lines(`tokens/${as}.jwt`).trim() : "");
   const ways = (entries) => (Array.isArray(entries) ? entries : []).map((entry) => pinned(entry, bearer));
   const genesis = readFileSync(join(home, network.genesis));
-  return new Network({ genesis, nodes: ways(network.endpoints), books: ways(network.books), secret: opened, signer, account });
+  return new Network({ genesis, nodes: ways(network.endpoints), books: ways(booksOf(network, bearer)), secret: opened, signer, account });
+}
+
+/**
+ * Returns the books instances to ask: the shards that list the token's bank, or else all instances.
+ * A shard refuses a request about another shard's account, and never reports its id as unused.
+ */
+function booksOf({ books, book_shards: shards }, token) {
+  const [full, sharded] = [books, shards].map((entries) => (Array.isArray(entries) ? entries : []));
+  let bank;
+  try {
+    bank = JSON.parse(Buffer.from(token.split(".")[1], "base64url")).participant;
+  } catch {
+    // Without a readable claim, every shard is asked.
+  }
+  const own = sharded.filter((entry) => entry.banks?.includes(bank));
+  return own.length > 0 ? own : [...sharded, ...full];
 }
 
 /**

@@ -38,10 +38,12 @@ class BooksPlan:
     port: int
     host: str = "127.0.0.1"
     name: str = NAME
+    banks: tuple[int, ...] = ()
+    """The numbers of the banks that a shard is limited to."""
 
 
 def create_books_folder(plan: BooksPlan) -> dict[str, object]:
-    """Create the service's folder, and return the `books` entry for network.json that wallets
+    """Create the service's folder, and return the entry for network.json that wallets
     use.
     """
     keys = plan.folder / "keys"
@@ -60,6 +62,8 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
         host=plan.host,
         port=plan.port,
     )
+    if plan.banks:
+        text += f"banks = {list(plan.banks)}   # a change needs `tallystick books rebuild`\n"
     (plan.folder / "books.toml").write_text(text, "utf-8")
     host = url_host(plan.host)
     return {
@@ -67,6 +71,7 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
         "url": f"https://{host}:{plan.port}",
         "tls_key_hash": pin.hex(),
         "certificate": _relative_to(plan.network.parent, keys / "tls.crt"),
+        **({"banks": list(plan.banks)} if plan.banks else {}),
     }
 
 

@@ -3,6 +3,7 @@
 Code that receives a `Block` or a `VerifiedRange` does not need to verify it again.
 """
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -30,6 +31,22 @@ class Block:
     """The encoded `ShownFindings` that each outcome commits to. Empty where there are no
     findings.
     """
+    kept: tuple[int, ...] | None = None
+    """In a shard, the ascending indexes of the outcomes that it stores. Others may be empty."""
+
+    @property
+    def ordered_indexes(self) -> Sequence[int]:
+        """The indexes of the transactions to index."""
+        count = len(self.bodies)
+        return range(count) if self.kept is None else self.kept[: bisect_left(self.kept, count)]
+
+    @property
+    def deferred_indexes(self) -> Sequence[int]:
+        """The indexes of the outcomes to index that end a pending payment."""
+        count = len(self.bodies)
+        if self.kept is None:
+            return range(count, len(self.outcomes))
+        return self.kept[bisect_left(self.kept, count) :]
 
 
 @dataclass(frozen=True, slots=True)

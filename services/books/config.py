@@ -5,7 +5,7 @@ Unknown settings are errors, and all errors are reported together. Paths are rel
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
@@ -101,11 +101,23 @@ class BooksConfig:
     """Serve metrics without authentication to clients on this machine."""
     log_level: LogLevel = "info"
     """Minimum level to log."""
+    banks: tuple[str, ...] = ()
+    """Names or numbers of the banks whose data this instance stores. If empty, all banks.
+
+    A change takes effect with `tallystick books rebuild`.
+    """
 
 
 def load_config(path: Path) -> BooksConfig:
     """Load and validate a configuration file. Raises `OperationalError` listing every problem."""
-    return load_settings(path, BooksConfig, _validation_errors)
+    return load_settings(path, BooksConfig, _validation_errors, normalize=_with_banks_as_text)
+
+
+def _with_banks_as_text(document: dict[str, Any]) -> dict[str, Any]:
+    banks = document.get("banks")
+    if not isinstance(banks, list):
+        return document
+    return document | {"banks": [str(each) if type(each) is int else each for each in banks]}
 
 
 def _validation_errors(config: BooksConfig) -> list[str]:

@@ -16,7 +16,12 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries.account_history import balances, history
 from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.index_ranges import counterparty_range
+from tallystick.services.books.queries.index_scan import search, span_of
+from tallystick.services.books.queries.name_lookup import account_number
+from tallystick.services.books.queries.row_mapping import lines_of
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sharding.access import foreign_bank
 from tallystick.services.books.view_models import Balance, Line
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import ANYBODY
@@ -151,6 +156,14 @@ def _protected_message(count: int) -> str:
 
 
 def _account(look: ReadSnapshot, account: bytes) -> SubjectAccount:
+    if foreign_bank(look, [account]) is not None:
+        # The retention period runs from the shard's last payment to or from the account.
+        last, paid = (
+            PaymentQuery(limit=1),
+            counterparty_range(look, account_number(look, account), ()),
+        )
+        rows = search(look, [paid], span_of(look, EVERYTHING, last), last).rows
+        return SubjectAccount(account, (), next(iter(lines_of(look, EVERYTHING, rows)), None))
     try:
         newest = history(look, EVERYTHING, account, PaymentQuery(limit=1)).lines
         held = balances(look, EVERYTHING, account)
@@ -163,8 +176,10 @@ def _account(look: ReadSnapshot, account: bytes) -> SubjectAccount:
 
 
 async def payments_of(books: Books, account: bytes) -> list[Line]:
-    """Return all payments of an account, oldest first."""
+    """Return all payments of an account, oldest first. Another shard's account has none."""
     lines: list[Line] = []
+    if await books.ask(foreign_bank, [account]) is not None:
+        return lines
     wanted: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
     while wanted is not None:
         page = await books.ask(history, EVERYTHING, account, wanted)

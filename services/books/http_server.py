@@ -45,6 +45,7 @@ from tallystick.services.books.key_reconciliation import check_at_startup, prepa
 from tallystick.services.books.node_limits import UsageReader
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.sharding.shard import adopt_shard
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
 from tallystick.services.books.web.account_controls import USAGE
@@ -106,6 +107,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
     genesis = network.genesis
     vault = open_vault(config, source)
     await write_when_reachable(database, initialize_books, genesis)
+    await database.keep(adopt_shard, genesis, config.banks)
     await prepare(Books(database, genesis, vault=vault))
     await check_at_startup(Books(database, genesis, vault=vault))
     await database.sweep()
@@ -118,7 +120,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
     memory = open_query_cache(
         config.cache, config.cache_mb, source.parent, secret, genesis, registry
     )
-    books = Books(database, genesis, memory, vault)
+    books = Books(database, genesis, memory, vault, network)
     limited = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
     limits = limits_of(config, source.parent, chain, limited, registry)
     front = MiddlewareParts(

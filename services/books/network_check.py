@@ -12,6 +12,10 @@ class WrongNetwork(OperationalError):
     """Raised when the books database was created with a different genesis document."""
 
 
+class WrongShard(WrongNetwork):
+    """Raised when a service needs a bank that the books database does not have."""
+
+
 def check_network(connection: Connection, genesis: Genesis) -> None:
     """Raise `WrongNetwork` if the database belongs to another network, or `OperationalError` if it
     has not been initialized.

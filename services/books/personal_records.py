@@ -7,7 +7,9 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
 
+from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.projection.decoded_transactions import SEIZE
+from tallystick.services.books.sharding.shard import shard_of
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.encryption import (
     REFERENCE,
@@ -90,7 +92,19 @@ def paid_to(connection: Connection, accounts: Sequence[bytes]) -> list[PaymentKe
         .join(payer, payer.c.number == payments.payer)
         .where(known.c.account.in_(accounts), entries.side % 2 == 1, payments.kind != SEIZE)
     )
-    return [(account, id_) for account, id_ in rows]
+    found = [(account, id_) for account, id_ in rows]
+    if shard_of(connection, generation) is not None:  # another shard's account has no entries
+        sent = connection.execute(
+            select(payer.c.account, payments.id)
+            .select_from(known)
+            .join(tables.entries, entries.other == known.c.number)
+            .join(tables.payments, payments.position == entries.position)
+            .join(payer, payer.c.number == payments.payer)
+            .where(known.c.account.in_(accounts), payments.payee == known.c.number)
+            .where(payments.status == int(Status.SETTLED), payments.kind != SEIZE)
+        )
+        found += [(account, id_) for account, id_ in sent]
+    return found
 
 
 def _renew_references(connection: Connection, vault: Vault, after: After | None) -> After | None:

@@ -118,6 +118,7 @@ def run_proving(
     If `account` is given, first queue a job for that account and `period`.
     """
     from tallystick.services.books.historical_proofs.replay import make_proofs
+    from tallystick.services.books.sharding.node_history import open_history
     from tallystick.wallet.transport.network_file import NetworkFile
 
     configure_logging(config.name, config.log_level)
@@ -131,7 +132,10 @@ def run_proving(
                     past_heights, period, zone, account
                 )
                 await database.keep(add_proof_job, account, first, last)
-            return await make_proofs(database, genesis, progress)
+            if not config.banks:
+                return await make_proofs(database, genesis, progress)
+            async with open_history(config) as nodes:
+                return await make_proofs(database, genesis, progress, nodes)
         finally:
             await database.close()
 
@@ -142,11 +146,13 @@ def run_proving(
 
 
 def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int], None]) -> float:
-    """Rebuild the ledger-derived tables and return the elapsed seconds.
+    """Rebuild the ledger-derived tables for the configured banks, and return the elapsed seconds.
 
     `progress` is called with the height reached and the target height.
     """
-    from tallystick.services.books.rebuild import rebuild
+    from tallystick.services.books.sharding.node_history import open_history
+    from tallystick.services.books.sharding.resharding import rebuild_as
+    from tallystick.services.books.sharding.shard import configured_shard
     from tallystick.wallet.transport.network_file import NetworkFile
 
     configure_logging(config.name, config.log_level)
@@ -154,7 +160,9 @@ def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int]
     async def live() -> None:
         database = open_books(config, source)
         try:
-            await rebuild(database, NetworkFile.load(config.network).genesis, progress)
+            genesis = NetworkFile.load(config.network).genesis
+            shard = configured_shard(config.banks, genesis)
+            await rebuild_as(database, genesis, shard, partial(open_history, config), progress)
         finally:
             await database.close()
 

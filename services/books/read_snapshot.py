@@ -19,9 +19,11 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.database import Database
+from tallystick.services.books.sharding.shard import Shard, shard_of
 from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, tables_of
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.personal_data.vault import Vault
+from tallystick.wallet.transport.network_file import NetworkFile
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,6 +61,10 @@ class ReadSnapshot:
     """Decrypts personal data. If None, results include no personal data."""
     names_payees: bool = False
     """Whether results include payee names from the bank's directory."""
+    shard: Shard = None
+    """The banks that the database is limited to, or None if it has all."""
+    network: NetworkFile | None = None
+    """The network file, from which a shard names the instance that has another bank."""
 
 
 class Books:
@@ -70,11 +76,20 @@ class Books:
         genesis: Genesis,
         memory: QueryCache | None = None,
         vault: Vault | None = None,
+        network: NetworkFile | None = None,
     ) -> None:
+        self.network = network
+        self._shard: tuple[int, Shard] | None = None
+        """The last generation that was read and its banks, once it has a block."""
         self.database = database
         self.genesis = genesis
         self.memory = memory
         self.vault = vault
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the database is known to have every bank. False until the first block is read."""
+        return self._shard is not None and self._shard[1] is None
 
     @property
     def keys(self) -> Vault:
@@ -136,7 +151,34 @@ class Books:
         tables = _tables(found.number)
         time_ms = connection.execute(_time(tables.blocks), {"at": found.height}).scalar()
         as_of = AsOf(found.height, time_ms or 0)
-        return ReadSnapshot(connection, tables, as_of, self.genesis, self.memory, vault=self.vault)
+        shard = (
+            self._shard_of(connection, found.number, found.height)
+            if found.format == FORMAT
+            else None
+        )
+        return ReadSnapshot(
+            connection,
+            tables,
+            as_of,
+            self.genesis,
+            self.memory,
+            vault=self.vault,
+            shard=shard,
+            network=self.network,
+        )
+
+    def _shard_of(self, connection: Connection, generation: int, height: int) -> Shard:
+        """Return a generation's banks. They must not change while this process runs."""
+        known = self._shard
+        if known is not None and known[0] == generation:
+            return known[1]
+        shard = shard_of(connection, generation)
+        if known is not None and known[1] != shard:
+            sentence = "The books database was rebuilt for other banks. Restart this service."
+            raise Refused(RejectReason.NOT_READY, sentence)
+        if height:  # until then, the books service may still apply its setting
+            self._shard = generation, shard
+        return shard
 
 
 def _height(look: ReadSnapshot) -> int:

@@ -16,11 +16,13 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.block_store.block_ranges import blocks_from
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import Database
+from tallystick.services.books.network_check import check_network
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import (
     create_generation,
     generation_state,
 )
+from tallystick.services.books.sharding.shard import SHARD_BANKS, Shard, record_shard, shard_of
 from tallystick.services.books.sql_views import make_views
 from tallystick.services.books.tables import FORMAT, GENERATIONS, tables_of
 
@@ -55,7 +57,8 @@ async def rebuild(
     old set.
     """
     # Use `keep` so that the reads in between go to the primary, since a replica may lag.
-    number = await database.keep(_begin, genesis)
+    shard = await database.keep(current_shard, genesis)
+    number = await database.keep(begin_generation, genesis, shard)
     writer = BlockWriter(number)
     while not await database.keep(_switch_generation, writer, number):
         pause = asyncio.create_task(asyncio.sleep(PAUSE_S))
@@ -65,23 +68,37 @@ async def rebuild(
         progress(blocks[-1].header.height, await database.read(_target_height))
     height = await database.keep(_target_height)  # the switch itself writes the last blocks
     progress(height, height)
+    await drop_replaced(database, left_s)
+
+
+async def drop_replaced(database: Database, left_s: float) -> None:
+    """Drop the generations that a rebuild has replaced, after their readers have had `left_s`."""
     await asyncio.sleep(left_s)
     for old in await database.read(_old):
         await database.write(_drop, old)
 
 
-def _begin(connection: Connection, genesis: Genesis) -> int:
+def current_shard(connection: Connection, genesis: Genesis) -> Shard:
+    """Return the banks of the current generation. Raises as `check_network` does."""
+    check_network(connection, genesis)
+    SHARD_BANKS.create(connection, checkfirst=True)  # an earlier release's database lacks it
+    current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    return shard_of(connection, connection.execute(current).scalar_one())
+
+
+def begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> int:
     """Create a new set of tables to rebuild into, or reuse the set from an interrupted rebuild.
     Return its generation number.
     """
     numbers = select(GENERATIONS.c.number)
     for left in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
         found = generation_state(connection, left)
-        if found is not None and found.format == FORMAT:
+        if found is not None and found.format == FORMAT and shard_of(connection, left) == shard:
             return int(left)
         _drop(connection, left)
     number = connection.execute(select(func.max(GENERATIONS.c.number))).scalar_one() + 1
     create_generation(connection, genesis, number, "filling")
+    record_shard(connection, number, shard)
     return int(number)
 
 
@@ -125,12 +142,17 @@ def _switch_generation(connection: Connection, writer: BlockWriter, number: int)
         if blocks[-1].header.height < current.height:
             return False
         writer.write(connection, blocks)
-    for one, state in ((current.number, "old"), (number, "current")):
+    make_current(connection, current.number, number)
+    return True
+
+
+def make_current(connection: Connection, old: int, number: int) -> None:
+    """Replace generation `old` with generation `number`."""
+    for one, state in ((old, "old"), (number, "current")):
         connection.execute(
             update(GENERATIONS).where(GENERATIONS.c.number == one).values(state=state)
         )
     make_views(connection, tables_of(number))
-    return True
 
 
 def _old(connection: Connection) -> Sequence[int]:
@@ -149,4 +171,5 @@ def _drop(connection: Connection, number: int) -> None:
     for name in inspect(connection).get_table_names():
         if name.endswith(f"_{number}"):
             connection.execute(DropTable(Table(name, MetaData())))
+    record_shard(connection, number, None)
     connection.execute(delete(GENERATIONS).where(GENERATIONS.c.number == number))

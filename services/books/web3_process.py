@@ -54,10 +54,11 @@ class Web3Server:
         Raises `OperationalError` naming any file that cannot be used.
         """
         try:
-            genesis = NetworkFile.load(config.network).genesis
+            network = NetworkFile.load(config.network)
         except BadFile as error:
             raise OperationalError(f"{source}: network: {error}") from None
-        registry, books = CollectorRegistry(), Books(database, genesis)
+        genesis = network.genesis
+        registry, books = CollectorRegistry(), Books(database, genesis, network=network)
         ProcessMetrics(registry)
         chain = chain_of(genesis_hash(genesis))
         self._credentials = credentials_of(config, source, chain, registry)

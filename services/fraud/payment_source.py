@@ -19,6 +19,7 @@ from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.queries.active_limits import limits_by_height
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sharding.access import is_foreign
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.fraud.feature_settings import FeatureSettings
@@ -149,6 +150,8 @@ class Payer(NamedTuple):
 
     bank: int
     tier: int
+    is_foreign: bool = False
+    """Whether another shard has the account's history, so that its payments cannot be scored."""
 
 
 def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
@@ -161,7 +164,10 @@ def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
             accounts.account.in_(wanted), accounts.participant.is_not(None)
         )
     )
-    return {each.account: Payer(each.participant, each.tier) for each in rows}
+    return {
+        each.account: Payer(each.participant, each.tier, is_foreign(look, each.participant))
+        for each in rows
+    }
 
 
 def _tier_then(

@@ -105,6 +105,7 @@ class ScoreRequestHandler:
                 checked.digest: each
                 for raw, each in payments[at : at + SCORING_BATCH_SIZE]
                 if each.account in known
+                and not known[each.account].is_foreign
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
             }
             screened = await self._screen(genuine, known, now_ms, ends_s) if assess else None
@@ -188,7 +189,7 @@ class ScoreRequestHandler:
     def _observed(
         self, position: int, digest: TxDigest, leg: Leg, known: Mapping[bytes, Payer], now_ms: int
     ) -> ObservedPayment:
-        bank, tier = known[leg.debtor]
+        bank, tier, _ = known[leg.debtor]
         payee = known.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
         asked = ObservedPayment(
             position, now_ms, leg.debtor, leg.creditor, leg.asset, leg.amount_minor,

@@ -38,6 +38,8 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database, open_database, write_when_reachable
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sharding.access import check_service_bank
+from tallystick.services.books.sharding.shard import adopt_shard
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter
@@ -172,6 +174,8 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         books, by, zone = Books(database, genesis), _writer(config), zone_of(settings.time_zone)
         _check_periods(config, wallet)
         bank, holder = await stack.enter_async_context(_lease(config, database, wallet))
+        await database.keep(adopt_shard, genesis, settings.banks)
+        await books.ask_any_format(lambda look: check_service_bank(look, bank))
         screening = MessageScreening(database, vault, bank, unix_ms)
         between = None
         if config.hand_over:

@@ -32,6 +32,7 @@ from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
 from tallystick.services.books.queries.row_mapping import DETAILED
 from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.sharding.access import check_service_bank
 from tallystick.services.books.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
@@ -90,6 +91,7 @@ def events_after(
     look: ReadSnapshot, wanted: EventFilter, after: Place, payments_max: int
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
+    check_service_bank(look, wanted.participant)
     rows, newest = look.tables.payments.c, last_position_in(look.as_of.height)
     if newest <= after.position:
         return EventBatch((), place_at(newest), look.as_of.time_ms, look.as_of)

@@ -31,6 +31,7 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
+from tallystick.services.books.sharding.shard import adopt_shard
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.tables import bind
@@ -55,9 +56,10 @@ class BooksStage:
         requests_per_s: int = 10_000,
         connections_max: int = 2_048,
         issuers: Path | None = None,
+        banks: tuple[str, ...] = (),
         **parts: Any,
     ) -> None:
-        self.town = town
+        self.town, self.banks = town, banks
         self.clock = Clock()
         self.clock.ms = town.now_ms
         self.issuer = Issuer()
@@ -121,8 +123,8 @@ class BooksStage:
         runs = [self._checker.take(data) for data in runs_of(self.town, self._checker.height + 1)]
 
         def work(connection: Connection) -> None:
-            store_ranges(connection, runs)
-            self._writer.write(connection, [block for run in runs for block in run.blocks])
+            blocks = [block for run in runs for block in run.blocks]
+            store_ranges(connection, runs, self._writer.write(connection, blocks))
 
         self.run(self.database.write(work))
 
@@ -133,6 +135,7 @@ class BooksStage:
     def __enter__(self) -> Self:
         self._thread.start()
         self.run(self.database.write(initialize_books, self.town.genesis))
+        self.run(self.database.write(adopt_shard, self.town.genesis, self.banks))
         self.run(self.database.write(migrate))
         self.run(self.database.write(bind, self.vault))
         if self.town.blocks:

@@ -34,7 +34,7 @@ async def note_references(
             # an older release allowed card numbers, and one would make the books service reject the
             # batch
         ]
-    if wanted and wallet.network.books:
+    if wanted and wallet.books.known:
         with suppress(WalletError, TimeoutError):
             async with asyncio.timeout(NOTING_S):
                 await wallet.books.note_references(wanted)

@@ -24,6 +24,7 @@ from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.history.statement_download import save
 from tallystick.wallet.reads.node_reader import Reader
+from tallystick.wallet.transport.books_shards import ShardedEndpoints, books_endpoints
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import EndpointEntry
 
@@ -83,7 +84,7 @@ class BooksClient:
         self, books: Sequence[EndpointEntry], nodes: Endpoints, checker: "Checker", terms: "Terms"
     ) -> None:
         self._books = tuple(books)
-        self._endpoints = nodes.like(self._books)
+        self._endpoints = books_endpoints(nodes, self._books)
         self._nodes = Reader(nodes, checker, terms)
         self._asking = BooksQueries(self._endpoints, checker, terms, self._nodes)
         self.payees = Payees(self._endpoints)
@@ -235,7 +236,9 @@ class BooksClient:
         """Download a statement to a file and return its size. See `Wallet.save_statement`."""
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         path = f"/v1/accounts/{account.hex()}/statement"
-        return await save(self._books, credentials, patience, path, filters, file)
+        return await save(
+            await self._instances(account), credentials, patience, path, filters, file
+        )
 
     def incoming(
         self,
@@ -249,7 +252,7 @@ class BooksClient:
 
         async def begin(place: str | None) -> AsyncGenerator[Entry]:
             credentials, patience = self._endpoints.credentials, self._endpoints.patience
-            listening = BooksEventStream(self._books, credentials, patience)
+            listening = BooksEventStream(await self._instances(account), credentials, patience)
             min_height = 0
             while True:
                 found = incoming(
@@ -293,11 +296,17 @@ class BooksClient:
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
         listening = BooksEventStream(
-            self._books, self._endpoints.credentials, self._endpoints.patience
+            await self._instances(account), self._endpoints.credentials, self._endpoints.patience
         )
         async with aclosing(listening.lines(stream_path(account), after)) as lines:
             async for line in lines:
                 yield self.orders.named(entry_of(line))
+
+    async def _instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
+        """Return the instances that have an account's history."""
+        if isinstance(self._endpoints, ShardedEndpoints):
+            return await self._endpoints.instances_for(account)
+        return self._books
 
     def forget_connections(self) -> None:
         """Discard the connections inherited from the parent process after a fork."""

@@ -5,6 +5,7 @@ observer or a proxy, is still usable, because its responses are verified.
 """
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -76,6 +77,13 @@ class Balancer(EndpointEntry, frozen=True, kw_only=True):
         return next((each.name for each in self.behind if each.pin == key), self.name)
 
 
+class ShardEntry(EndpointEntry, frozen=True, kw_only=True):
+    """An instance of the books service that has only some banks' data."""
+
+    banks: Annotated[tuple[int | str, ...], Meta(min_length=1)]
+    """The banks' numbers. The file may also give their names, which loading resolves."""
+
+
 class _Balancers(Struct, frozen=True):
     """The `balancers` section of network.json: load balancer URLs for `endpoints` and for
     `books`.
@@ -95,6 +103,8 @@ class _Document(Struct, frozen=True):
     observers: Annotated[tuple[EndpointEntry, ...], Meta(max_length=bounds.MEMBERS_MAX * 4)] = ()
     books: Any = ()
     balancers: Any = None
+    book_shards: Any = ()
+    """Separate from `books`, because earlier releases assume that those have every bank."""
 
 
 class NetworkFile(Struct, frozen=True):
@@ -111,6 +121,13 @@ class NetworkFile(Struct, frozen=True):
     """Load balancers for the nodes. If empty, the wallet connects directly to `endpoints`."""
     books_balancers: tuple[Balancer, ...] = ()
     """Load balancers for the books service. If empty, the wallet connects directly to `books`."""
+    book_shards: tuple[ShardEntry, ...] = ()
+    """The instances of the books service that are limited to some banks."""
+
+    @property
+    def books_instances(self) -> tuple[EndpointEntry, ...]:
+        """Every address at which a wallet can reach the books service: shards, then full books."""
+        return (*self.book_shards, *(self.books_balancers or self.books))
 
     @classmethod
     def load(cls, path: Path | str) -> "NetworkFile":
@@ -142,6 +159,10 @@ class NetworkFile(Struct, frozen=True):
             ways = _balancers(document.balancers)
         except msgspec.ValidationError as error:
             raise BadFile(f"{path}: balancers: {error}") from None
+        try:
+            shards = _shards(document.book_shards, genesis)
+        except ValueError as error:
+            raise BadFile(f"{path}: book_shards: {error}") from None
         return cls(
             document.name,
             genesis,
@@ -150,7 +171,46 @@ class NetworkFile(Struct, frozen=True):
             books,
             _in_front(ways.endpoints, document.endpoints),
             _in_front(ways.books, books),
+            shards,
         )
+
+
+def _shards(written: Any, genesis: Genesis) -> tuple[ShardEntry, ...]:
+    """Parse the `book_shards` field. Raise `ValueError` for an invalid entry or an unknown bank."""
+    try:
+        entries = msgspec.convert(written, tuple[ShardEntry, ...])
+    except msgspec.ValidationError as error:
+        raise ValueError(str(error)) from None
+    return tuple(
+        msgspec.structs.replace(each, banks=bank_numbers(each.banks, genesis)) for each in entries
+    )
+
+
+def bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[int, ...]:
+    """Resolve a list of banks.
+
+    Args:
+        banks: Each bank's number, or its name in any letter case.
+        genesis: The network's genesis document.
+
+    Returns:
+        The distinct numbers, in ascending order.
+
+    Raises:
+        ValueError: The network has no such bank.
+    """
+    known = genesis.participants
+    numbers: dict[str, int] = {each.name.casefold(): each.id for each in known}
+    numbers |= {each.name: each.id for each in known} | {str(each.id): each.id for each in known}
+    found = set()
+    for text in (str(each).strip() for each in banks):
+        number = numbers.get(text, numbers.get(text.casefold()))
+        if number is None:
+            listed = ", ".join(f"{each.name} ({each.id})" for each in known[:20])
+            more = ", …" if len(known) > 20 else ""
+            raise ValueError(f"there is no bank {text!r}; the network's banks are {listed}{more}")
+        found.add(number)
+    return tuple(sorted(found))
 
 
 def _books(written: Any) -> tuple[EndpointEntry, ...]:

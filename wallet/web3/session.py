@@ -40,6 +40,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.books_shards import books_endpoints
 from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.web3.address_owners import AddressVerifier
@@ -118,7 +119,7 @@ class Session:
         self.assets = Assets(self._wallet.network.genesis)
         self._methods = Methods(self.assets, "", bytes)
         known = self._wallet.network
-        endpoints = self._wallet.endpoints.like(known.books_balancers or known.books)
+        endpoints = books_endpoints(self._wallet.endpoints, known.books_instances)
         self._endpoints = endpoints
         height = partial(self._wallet.reader.height, HEIGHT_S)
         self._books = EthereumBooks(endpoints, self._wallet.checker, height)

@@ -37,6 +37,7 @@ from tallystick.services.books.api import (
 )
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.routes import ABOUT, ROUTES
+from tallystick.services.books.api.shard_routing import with_shard_check, with_shard_refusal
 from tallystick.services.books.api.status_handlers import GAUGES, BooksGauges, watch_disk
 from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.webhooks.delivery import WebhookSender
@@ -104,7 +105,9 @@ def make_books_app(
     """Create the aiohttp application that serves `routes`. Web pages can be added to it before it
     starts.
     """
-    app = make_application(front, routes, access_log.with_logged_views(handlers))
+    routes = with_shard_refusal(routes)
+    handlers = with_shard_check(routes, access_log.with_logged_views(handlers))
+    app = make_application(front, routes, handlers)
     app[access_log.RECORDER] = AccessRecorder(parts.books)
     app[BOOKS] = parts
     app[GAUGES] = BooksGauges(parts.registry)

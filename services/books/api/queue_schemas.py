@@ -40,7 +40,8 @@ class FundsNeeded(Model):
     """The additional funds with which queued payments would settle, without and with netting."""
 
     gross_minor: Minor
-    netted_minor: Minor
+    netted_minor: Minor | None
+    """Null in a shard, which does not know the other banks' queues."""
 
 
 class QueueSummary(Model):

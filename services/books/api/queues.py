@@ -178,8 +178,10 @@ def _date(text: str) -> date:
         raise Refused(RejectReason.BAD_REQUEST, "date must be a day such as 2026-12-23.") from None
 
 
-def _minor(**amounts: int) -> dict[str, str]:
-    return {f"{name}_minor": str(minor) for name, minor in amounts.items()}
+def _minor(**amounts: int | None) -> dict[str, str | None]:
+    return {
+        f"{name}_minor": None if minor is None else str(minor) for name, minor in amounts.items()
+    }
 
 
 def _payment_document(payment: queues.QueuedPayment) -> dict[str, Any]:

@@ -6,39 +6,40 @@ covers it. `EPOCHS` stores the validator sets, so neither use needs a node. The 
 blocks before storing them.
 """
 
-import zlib
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection, insert, select
 
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.certified_block import Block, VerifiedRange, blocks_of
+from tallystick.services.books.block_store.stored_range import (
+    StoredRange,
+    decode_range,
+    encode_pruned,
+    encode_whole,
+)
+from tallystick.services.books.certified_block import Block, VerifiedRange
 from tallystick.services.books.tables import EPOCHS, RECORDS
 
-try:
-    from isal.isal_zlib import compress  # zlib format, six times as fast
-except ImportError:
-    from zlib import compress
-
-_LEVEL: Final = 2
-"""Signatures and hashes do not compress. The highest level saves 5% more but takes three times as
-long.
-"""
+NOT_WHOLE = "this database is a shard and has no whole blocks; use full books or a node's ledger"
 
 
-def store_ranges(connection: Connection, runs: Sequence[VerifiedRange]) -> None:
+def store_ranges(
+    connection: Connection, runs: Sequence[VerifiedRange], written: Sequence[Block] = ()
+) -> None:
     """Store verified block ranges. Call this in the same database transaction that indexes their
     payments.
+
+    `written` is what `BlockWriter.write` returned for them. A shard stores only what that kept.
     """
+    pruned = {block.header.height: block for block in written if block.kept is not None}
     rows = [
         {
             "last": run.blocks[-1].header.height,
             "first": run.blocks[0].header.height,
-            "data": compress(run.data, _LEVEL),
+            "data": _pruned(run, pruned) if pruned else encode_whole(run.data),
         }
         for run in runs
     ]
@@ -49,17 +50,30 @@ def store_ranges(connection: Connection, runs: Sequence[VerifiedRange]) -> None:
         connection.execute(insert(EPOCHS), rows)
 
 
+def _pruned(run: VerifiedRange, written: Mapping[int, Block]) -> bytes:
+    blocks = [written[block.header.height] for block in run.blocks]
+    return encode_pruned(StoredRange(BLOCK_RUN.decode_own(run.data)), blocks)
+
+
 def store_conflicting_range(connection: Connection, run: BlockRun) -> None:
     """Store certified blocks that conflict with the indexed chain, as evidence of a fork.
 
     They are stored under negated heights, which keeps them apart from the chain's own blocks.
     """
     first, last = run.blocks[0].header.height, run.blocks[-1].header.height
-    data = compress(BLOCK_RUN.encode(run), _LEVEL)
+    data = encode_whole(BLOCK_RUN.encode(run))
     connection.execute(insert(RECORDS).values(last=-last, first=-first, data=data))
 
 
 def load_range(connection: Connection, height: int) -> BlockRun:
+    """Like `load_stored`, but with whole blocks. Raises `OperationalError` in a shard."""
+    stored = load_stored(connection, height)
+    if stored.gaps is not None:
+        raise OperationalError(NOT_WHOLE)
+    return stored.run
+
+
+def load_stored(connection: Connection, height: int) -> StoredRange:
     """Return the stored range that contains block `height`. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
@@ -72,7 +86,7 @@ def load_range(connection: Connection, height: int) -> BlockRun:
     ).one_or_none()
     if found is None or not 0 < found.first <= height:
         raise Refused(RejectReason.NOT_FOUND, f"The books service does not have block {height}.")
-    return BLOCK_RUN.decode_own(zlib.decompress(found.data))
+    return decode_range(found.data)
 
 
 def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
@@ -80,10 +94,10 @@ def blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
     result is empty if that block is not stored.
     """
     try:
-        run = load_range(connection, height)
+        stored = load_stored(connection, height)
     except Refused:
         return ()
-    return blocks_of(run)[height - run.blocks[0].header.height :]
+    return stored.blocks()[height - stored.first :]
 
 
 def epoch_steps_to(connection: Connection, epoch: int) -> tuple[EpochStep, ...]:

@@ -6,9 +6,12 @@ The receipts are the same as a node's. A block that is not the last of its range
 the last block's history tree, as a node does for blocks that were certified together.
 """
 
+from collections.abc import Callable
+from functools import partial
+
 from sqlalchemy import Connection, select
 
-from tallystick.network.proofs.block_range import BlockRun, RunBlock
+from tallystick.network.proofs.block_range import BlockRun
 from tallystick.network.proofs.merkle import Log, Tree, leaf_hash
 from tallystick.network.proofs.receipts import (
     OUTCOME,
@@ -22,7 +25,8 @@ from tallystick.network.wire.blocks import link_of
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.block_ranges import epoch_steps_to, load_range
+from tallystick.services.books.block_store.block_ranges import epoch_steps_to, load_stored
+from tallystick.services.books.block_store.stored_range import StoredRange
 from tallystick.services.books.cursor import Place, place_at
 from tallystick.services.books.tables import GENERATIONS, tables_of
 
@@ -41,7 +45,7 @@ class ReceiptBuilder:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._run: BlockRun | None = None
+        self._stored: StoredRange | None = None
         self._block: _Block | None = None
 
     def at(self, place: Place) -> Receipt:
@@ -68,7 +72,7 @@ class ReceiptBuilder:
 
     def _body(self, place: Place) -> bytes:
         """Return the signed bytes of the transaction at this position."""
-        run = load_range(self._connection, place.height)
+        run = load_stored(self._connection, place.height).run
         return run.blocks[place.height - _first(run)].bodies[place.index]
 
     def block(self, height: int) -> BlockProof:
@@ -76,25 +80,30 @@ class ReceiptBuilder:
         return self._opened(height).proof
 
     def _opened(self, height: int) -> "_Block":
-        run = self._run
-        if run is None or not _first(run) <= height <= run.blocks[-1].header.height:
-            run = self._run = load_range(self._connection, height)
+        stored = self._stored
+        if stored is None or not stored.first <= height <= stored.run.blocks[-1].header.height:
+            stored = self._stored = load_stored(self._connection, height)
+        run = stored.run
         epochs = epoch_steps_to(self._connection, run.certificate.epoch)
         found = run.blocks[height - _first(run)]
         proof = BlockProof(
             found.header, found.result, run.certificate, _anchor(run, height), epochs
         )
-        return _Block(found, proof)
+        return _Block(stored, height - stored.first, proof)
 
 
 class _Block:
     """A block with the Merkle trees of its transactions and outcomes."""
 
-    def __init__(self, block: RunBlock, proof: BlockProof) -> None:
+    def __init__(self, stored: StoredRange, offset: int, proof: BlockProof) -> None:
         self.proof = proof
-        self._block = block
-        self._bodies = Tree(leaf_hashes(block.bodies))
-        self._outcomes = Tree(leaf_hashes(block.outcomes))
+        self._block = block = stored.run.blocks[offset]
+        paths: list[Callable[[int], tuple[bytes, ...]]]
+        if stored.gaps is None:
+            paths = [Tree(leaf_hashes(each)).path for each in (block.bodies, block.outcomes)]
+        else:
+            paths = [partial(each.path, size=each.size) for each in stored.pruned_trees(offset)]
+        self._body_path, self._outcome_path = paths
 
     def ordered(self, index: int) -> bytes | None:
         """Return the signed transaction at this index of the block.
@@ -107,6 +116,8 @@ class _Block:
             raise Refused(
                 RejectReason.NOT_FOUND, f"Block {height} has no transaction at index {index}."
             )
+        if not self._block.outcomes[index]:
+            raise Refused(RejectReason.WRONG_SHARD)
         return self._block.bodies[index] if index < len(self._block.bodies) else None
 
     def digest_of(self, index: int) -> bytes:
@@ -119,7 +130,7 @@ class _Block:
         `body` is the signed transaction.
         """
         block, own = self._block, index < len(self._block.bodies)
-        paths = self._bodies.path(index) if own else (), self._outcomes.path(index)
+        paths = self._body_path(index) if own else (), self._outcome_path(index)
         findings = block.findings[index] if own and block.findings else b""
         item = item_of(block.outcomes[index], *paths, findings)
         return receipt_of(body, self.proof, item)

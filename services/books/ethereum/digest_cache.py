@@ -7,7 +7,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.block_store.block_ranges import load_range
+from tallystick.services.books.block_store.block_ranges import load_stored
 from tallystick.services.books.cursor import Place
 
 DIGESTS_MAX: Final = 200_000
@@ -34,8 +34,10 @@ class DigestCache:
         block's.
         """
         found = {
-            block.header.height: tuple(OUTCOME.decode_own(each).digest for each in block.outcomes)
-            for block in load_range(connection, height).blocks
+            block.header.height: tuple(
+                OUTCOME.decode_own(each).digest if each else b"" for each in block.outcomes
+            )
+            for block in load_stored(connection, height).run.blocks
         }
         with self._lock:
             for each, digests in found.items():

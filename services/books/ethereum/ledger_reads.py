@@ -259,16 +259,23 @@ class LedgerReads:
         entries = self._look.tables.entries.c
         assets = select(self._look.tables.assets.c.number)
         position = self._look.tables.payments.c.position
-        return position.in_(
-            select(entries.position).where(
-                entries.account.in_(accounts),
-                entries.asset.in_(assets),
-                entries.position.between(
-                    first_position_in(wanted.first), last_position_in(wanted.last)
-                ),
-                entries.side.in_(range(side, 2 * bounds.LEGS_MAX, 2)),
-            )
+        span = first_position_in(wanted.first), last_position_in(wanted.last)
+        within = select(entries.position).where(entries.position.between(*span))
+        own = within.where(
+            entries.account.in_(accounts),
+            entries.asset.in_(assets),
+            entries.side.in_(range(side, 2 * bounds.LEGS_MAX, 2)),
         )
+        if self._look.shard is None:
+            return position.in_(own)
+        # Another shard's account has no entries. It is the counterparty of one, or is issued to.
+        issues = self._look.tables.payments.alias().c
+        issued = select(issues.position).where(
+            issues.kind == literal_column(str(ISSUE)),
+            issues.asset.in_(assets),
+            issues.position.between(*span),
+        )
+        return position.in_(own.union_all(within.where(entries.other.in_(accounts)), issued))
 
     def _rows(self, *which: ColumnElement[bool]) -> Select[Any]:
         """Build the query for the legs that have a final outcome and that the viewer may see."""

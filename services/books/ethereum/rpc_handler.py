@@ -31,6 +31,7 @@ from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.read_batcher import ReadBatcher
 from tallystick.services.books.queries import asset_codes
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sharding.access import require_viewer
 from tallystick.services.books.visibility import Viewer
 
 MARK_BYTES: Final = 8
@@ -100,6 +101,7 @@ class RpcHandler:
         """
 
         def run(look: ReadSnapshot) -> Any:
+            require_viewer(look, viewer)
             self._learn_assets(look)
             return work(LedgerReads(look, viewer, self.digests, self._holders))
 

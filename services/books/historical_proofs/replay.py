@@ -8,7 +8,7 @@ replay fails if a block does not reproduce its certified hash.
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select
 
-from tallystick.network.proofs.block_range import BlockRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun
 from tallystick.network.proofs.state_map import blind_of
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import FORMAT, ProvenRecord
@@ -33,7 +33,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import scratch_in
 from tallystick.services.books.account_proofs import store_proof
-from tallystick.services.books.block_store.block_ranges import load_range
+from tallystick.services.books.block_store.block_ranges import load_range, load_stored
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.database import Database
 from tallystick.services.books.historical_proofs.jobs import (
@@ -42,6 +42,7 @@ from tallystick.services.books.historical_proofs.jobs import (
     pending_proof_jobs,
     record_job_progress,
 )
+from tallystick.services.books.sharding.node_history import NodeHistory
 from tallystick.services.books.tables import GENERATIONS, tables_of
 
 PROOF_GAP_MS: Final = PART_MS_MAX - 3_600_000
@@ -55,18 +56,37 @@ ReplayProgressCallback = Callable[[int, int], None]
 
 
 async def make_proofs(
-    database: Database, genesis: Genesis, told: ReplayProgressCallback = lambda *_: None
+    database: Database,
+    genesis: Genesis,
+    told: ReplayProgressCallback = lambda *_: None,
+    nodes: NodeHistory | None = None,
 ) -> int:
-    """Generate the proofs for all pending jobs in one replay, and return the number of proofs."""
+    """Generate the proofs for all pending jobs in one replay, and return the number of proofs.
+
+    A shard has no whole blocks, so it must pass `nodes` to fetch them from.
+    """
     wishes = await database.read(pending_proof_jobs)
     if not wishes:
         return 0
     wanted = await database.read(_wanted, wishes)
     try:
-        return await _execute(database, genesis, wishes, wanted, told)
+        return await _execute(database, genesis, wishes, wanted, told, _runs(database, nodes))
     except (OperationalError, InvariantError, Refused) as error:
         await database.keep(fail_proof_jobs, wishes, f"The blocks could not be replayed: {error}")
         raise
+
+
+async def _runs(database: Database, nodes: NodeHistory | None) -> AsyncIterator[BlockRun]:
+    """Yield the whole block ranges from block 1 on."""
+    if nodes is not None:
+        first = (await database.read(load_stored, 1)).run.blocks[0].header
+        async for found in nodes.ranges(0, first.parent_link):
+            yield BLOCK_RUN.decode_own(found.data)
+    height = 1
+    while nodes is None:
+        run = await database.read(load_range, height)
+        height = run.blocks[-1].header.height + 1
+        yield run
 
 
 async def _execute(
@@ -75,13 +95,14 @@ async def _execute(
     wishes: list[ProofJob],
     wanted: Mapping[int, set[bytes]],
     told: ReplayProgressCallback,
+    runs: AsyncIterator[BlockRun],
 ) -> int:
     last, made, height, told_s = max(wanted), 0, 1, 0.0
     with TemporaryDirectory(prefix="tallystick-") as folder:
         replay = await asyncio.to_thread(Replay, genesis, Path(folder))
         try:
             while height <= last:
-                run = await database.read(load_range, height)
+                run = await anext(runs)
                 states = await asyncio.to_thread(replay.take, run, wanted)
                 height = run.blocks[-1].header.height + 1
                 for state in states:

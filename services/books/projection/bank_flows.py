@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from sqlalchemy import Connection, and_, bindparam, insert, select, update
 
+from tallystick.services.books.sharding.shard import Shard
 from tallystick.services.books.tables import Tables
 
 QUARTER_MS: Final = 900_000
@@ -45,11 +46,13 @@ class NettingPass(NamedTuple):
     moves: list[Move]
 
 
-def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move | NettingPass]) -> Net:
+def add_flows(
+    connection: Connection, tables: Tables, moves: Sequence[Move | NettingPass], shard: Shard = None
+) -> Net:
     """Add payment outcomes to each bank's sent and received totals per 15-minute interval. Return
     the net balance changes that the settled payments caused.
 
-    `moves` must be in ledger order.
+    `moves` must be in ledger order. A shard stores only its own banks' totals.
     """
     if not moves:
         return {}
@@ -61,6 +64,8 @@ def add_flows(connection: Connection, tables: Tables, moves: Sequence[Move | Net
             _add_pass(sums, move)
         else:
             _add(sums, move)
+    if shard is not None:
+        sums = {key: row for key, row in sums.items() if key[1] in shard}
     keys = ("quarter", "bank", "asset", "reason")
     changed = [
         dict(zip((f"its_{name}" for name in keys), key, strict=True))

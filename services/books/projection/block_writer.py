@@ -29,6 +29,7 @@ from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.row_builder import build_row_batch
 from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
 from tallystick.services.books.projection.writer_cache import WriterCache
+from tallystick.services.books.sharding.selection import drop_foreign_rows, select_transactions
 from tallystick.services.books.tables import CHUNK_ENTRIES, FORMAT, GENERATIONS, Tables, tables_of
 
 
@@ -56,12 +57,13 @@ class BlockWriter:
         self._number = number
         self._carried: WriterCache | None = None
 
-    def write(self, connection: Connection, blocks: Sequence[Block]) -> None:
-        """Write consecutive blocks. Raises `ConcurrentWriter` if they do not follow the last block
-        written.
+    def write(self, connection: Connection, blocks: Sequence[Block]) -> Sequence[Block]:
+        """Write consecutive blocks and return them, in a shard with `kept` set.
+
+        Raises `ConcurrentWriter` if they do not follow the last block written.
         """
         if not blocks:
-            return
+            return blocks
         found = generation_state(connection, self._number)
         if found is None:
             raise OperationalError("the books database has no tables yet")
@@ -79,6 +81,8 @@ class BlockWriter:
             carried = WriterCache(tables_of(found.number))
             carried.begin(connection)
         with _gc_disabled():
+            if carried.shard is not None:
+                blocks = select_transactions(connection, carried, carried.shard, blocks)
             _write(connection, carried, blocks)
         connection.execute(
             update(GENERATIONS)
@@ -87,6 +91,7 @@ class BlockWriter:
         )
         carried.link = last.link
         self._carried = carried
+        return blocks
 
 
 @contextmanager
@@ -105,6 +110,8 @@ def _gc_disabled() -> Iterator[None]:
 
 def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]) -> None:
     tables, sheet = carried.tables, build_row_batch(connection, carried, blocks)
+    if carried.shard is not None:
+        drop_foreign_rows(sheet, carried, carried.shard)
     insert_rows(connection, tables.blocks, sheet.blocks)
     _write_accounts(connection, tables, sheet)
     insert_rows(connection, tables.assets, sheet.assets)
@@ -121,7 +128,7 @@ def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]
         tables.stretches,
         [_stretch(connection, tables, *ends) for ends in sheet.stretches],
     )
-    net = add_flows(connection, tables, sheet.moves)
+    net = add_flows(connection, tables, sheet.moves, carried.shard)
     for key, issued_minor in sheet.issued.items():
         net[key] = net.get(key, 0) + issued_minor
     add_holdings(connection, tables, carried.holdings, net)

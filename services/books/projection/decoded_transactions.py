@@ -136,19 +136,20 @@ _ended = msgspec.msgpack.Decoder(RawOutcome).decode
 
 
 def pairs_of(block: Block) -> list[Pair]:
-    """Return each transaction in a block paired with its outcome, including the AML findings."""
-    outcomes = [_ended(leaf) for leaf in block.outcomes[: len(block.bodies)]]
+    """Return the transactions at `block.ordered_indexes`, each with its outcome and findings."""
+    indexes = block.ordered_indexes
+    outcomes = [_ended(block.outcomes[index]) for index in indexes]
     if block.findings:
         outcomes = [
-            replace(ended, findings=_found(shown)) if shown else ended
-            for ended, shown in zip(outcomes, block.findings, strict=True)
+            replace(ended, findings=_found(shown)) if (shown := block.findings[index]) else ended
+            for index, ended in zip(indexes, outcomes, strict=True)
         ]
     return [
         (_paid(raw) if ended.kind == TRANSFER else decode_canonical(raw), ended)
-        for raw, ended in zip(block.bodies, outcomes, strict=True)
+        for raw, ended in zip(map(block.bodies.__getitem__, indexes), outcomes, strict=True)
     ]
 
 
 def deferred_outcomes_of(block: Block) -> list[RawOutcome]:
     """Return the outcomes of the pending payments that ended in this block."""
-    return [_ended(leaf) for leaf in block.outcomes[len(block.bodies) :]]
+    return [_ended(block.outcomes[index]) for index in block.deferred_indexes]

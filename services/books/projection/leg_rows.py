@@ -154,8 +154,9 @@ class BlockRows:
         A netting pass settles as one step. The balance in each of its entries therefore includes
         all of the account's credits in the pass, and the debits up to that entry.
         """
-        first = (self.block.header.height << INDEX_BITS) + len(self.block.bodies)
-        endings = [self._ending(at, ended) for at, ended in enumerate(later, first)]
+        first = self.block.header.height << INDEX_BITS
+        indexed = zip(self.block.deferred_indexes, later, strict=True)
+        endings = [self._ending(first + index, ended) for index, ended in indexed]
         accounts, existing = self.carried.accounts, self.carried.existing
         for is_netted, group in groupby(endings, key=lambda each: each.is_netted):
             step = list(group)

@@ -22,6 +22,8 @@ LOW: Final = 2**63 - 1
 class RowBatch:
     """The rows and updates for one batch of blocks. Values are in table column order."""
 
+    named: set[bytes] = field(default_factory=set)
+    """The accounts that these blocks mention."""
     blocks: list[Row] = field(default_factory=list)
     accounts: dict[bytes, Row] = field(default_factory=dict)
     """The row of each new account, without its address."""

@@ -6,7 +6,6 @@ other outcome.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import count
 from typing import Any, Final
 
 from sqlalchemy import Connection
@@ -14,7 +13,7 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.payment_refs import named_by
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import Change, ChangePolicy, ReplaceKeys
+from tallystick.network.wire.transactions import Change, ChangePolicy, ReplaceKeys, Restrict
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.cursor import INDEX_BITS
@@ -80,13 +79,14 @@ def build_row_batch(
     sides.update(side for each in sheet.pending.transactions.values() for side in _sides(each))
     others = [pair for its in read for pair in its.others]
     named = {account for account, _ in sides} | {each for pair in others for each in _parties(pair)}
-    carried.load_accounts(connection, named)
+    sheet.named = named | {each.holder for each, _ in others if isinstance(each, Restrict)}
+    carried.load_accounts(connection, sheet.named)
     carried.load_codes(connection, {code for _, code in sides} | _new_asset_codes(others))
     for block, its in zip(blocks, read, strict=True):
         header = block.header
-        sheet.blocks.append((header.height, header.time_ms, block.link, len(its.pairs)))
+        sheet.blocks.append((header.height, header.time_ms, block.link, len(block.bodies)))
         if its.others or not _all_numbered(carried, its.sides):
-            _assign_numbers(sheet, carried, header.height << INDEX_BITS, its.pairs)
+            _assign_numbers(sheet, carried, block, its.pairs)
     carried.load_last_entries(connection, _numbered(sheet, carried, sides))
     for block, its in zip(blocks, read, strict=True):
         rows = BlockRows(sheet, carried, block)
@@ -94,6 +94,11 @@ def build_row_batch(
         if its.later:
             rows.write_later(its.later)
     return sheet
+
+
+def _positions(block: Block) -> Iterable[int]:
+    """Return the ledger position of each transaction that `pairs_of` returns."""
+    return map((block.header.height << INDEX_BITS).__add__, block.ordered_indexes)
 
 
 def _sides(transaction: Any, status: int = SETTLED) -> list[tuple[bytes, str]]:
@@ -125,13 +130,13 @@ def _all_numbered(carried: WriterCache, sides: Iterable[tuple[bytes, str]]) -> b
 
 
 def _assign_numbers(
-    sheet: RowBatch, carried: WriterCache, first: int, pairs: Sequence[Pair]
+    sheet: RowBatch, carried: WriterCache, block: Block, pairs: Sequence[Pair]
 ) -> None:
     """Assign internal numbers to the new accounts and asset codes in a block, and add their
     rows.
     """
     accounts, codes = carried.accounts, carried.codes
-    for at, pair in enumerate(pairs, first):
+    for at, pair in zip(_positions(block), pairs, strict=True):
         transaction, ended = pair
         if ended.kind in _PAY:
             payment: Any = transaction
@@ -212,7 +217,7 @@ def _write_all(rows: BlockRows, pairs: Sequence[Pair]) -> None:
     quarter = block.header.time_ms // QUARTER_MS
     ids = id_ends([ended.id for _, ended in pairs])
     digests = id_ends([ended.digest for _, ended in pairs])
-    places = count(block.header.height << INDEX_BITS)
+    places = _positions(block)
     transfer: Any
     for at, (transfer, ended), id_end, digest_end in zip(places, pairs, ids, digests, strict=False):
         kind = ended.kind

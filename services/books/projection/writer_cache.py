@@ -10,6 +10,7 @@ from typing import Any, Final
 from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
 
 from tallystick.services.books.projection.bank_holdings import last_holdings
+from tallystick.services.books.sharding.shard import Shard, shard_of
 from tallystick.services.books.tables import Tables
 
 CACHED_MAX: Final = 100_000
@@ -34,6 +35,7 @@ class WriterCache:
 
     tables: Tables
     link: bytes = b""
+    shard: Shard = None
     accounts: dict[bytes, tuple[int, int | None]] = field(default_factory=dict)
     """Maps an account to its internal number and its bank (None if it has not been opened)."""
     accounts_next: int = 0
@@ -66,6 +68,7 @@ class WriterCache:
         known = select(assets.c.code, assets.c.number).where(assets.c.exponent.is_not(None))
         self.existing = {row[0]: row[1] for row in connection.execute(known)}
         self.codes = dict(self.existing)
+        self.shard = shard_of(connection, self.tables.generation)
         self.holdings = last_holdings(connection, self.tables)
 
     def assign_account_number(self, account: bytes) -> int:

@@ -84,6 +84,19 @@ def entry_ranges(
             )
 
 
+def counterparty_range(look: ReadSnapshot, other: int, conditions: Conditions) -> IndexRange:
+    """Return the range of a shard's settled entries whose counterparty is in another shard."""
+    entries = look.tables.entries
+    here = entries.c.other == other
+    joined = entries.join(look.tables.payments, of_entry(look))
+    return IndexRange(
+        found=_entry_rows(look, joined).where(here, settled(look), *conditions),
+        looked=select(entries.c.position).where(here),
+        position=entries.c.position,
+        filtered=True,
+    )
+
+
 def payment_range(look: ReadSnapshot, within: Conditions, conditions: Conditions) -> IndexRange:
     """Return a database index range to scan for payments, including those that moved no money, such
     as rejected ones.

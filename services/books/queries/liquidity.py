@@ -49,8 +49,10 @@ class Need(NamedTuple):
 
     gross_minor: int
     """If they were paid one by one, with nothing coming in."""
-    netted_minor: int
-    """If they were netted against the other queues as those are now."""
+    netted_minor: int | None
+    """If they were netted against the other queues as those are now. None in a shard, which does
+    not know all queues.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +161,7 @@ def bank_liquidity(
         )
     period = business_period(look, asset, day, zone)
     own = queue_rows(look, asset, bank) if day == today else ()
-    rows = queue_rows(look, asset) if own else ()
+    rows = queue_rows(look, asset) if own and look.shard is None else own
     names = [account_id(chain_of(genesis_hash(look.genesis)), ParticipantId(bank), 0)]
     holder = bank_roles(look, viewer, bank).get(SETTLEMENT_ACCOUNT)
     others = [*([] if holder is None else [holder.account]), *(row.payer for row in own)]
@@ -177,7 +179,7 @@ def bank_liquidity(
                 totals,
                 turnover(look, account_number(look, name), totals, *heights),
                 period_curve(look, viewer, name, asset, period) if has_time else (),
-                _needs(name, rows, funds, look.as_of.time_ms) if day == today else None,
+                _needs(name, rows, funds, look) if day == today else None,
             )
         )
     return BankLiquidity(bank, known, day, period, tuple(found))
@@ -223,15 +225,18 @@ def _gridlock(look: ReadSnapshot, asset: str) -> Gridlock:
 
 
 def _needs(
-    account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], time_ms: int
+    account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], look: ReadSnapshot
 ) -> QueueNeeds:
+    time_ms = look.as_of.time_ms
     due = [row for row in rows if row.earliest_ms <= time_ms]
     own = [row for row in due if row.payer == account]
     timed = [row for row in rows if row.payer == account and row.earliest_ms > time_ms]
     others = _payable((row for row in due if row.payer != account), funds)
     first, whole = (_need(account, part, others, funds) for part in (own[:1], own))
-    # Later payments can unlock more incoming funds than they cost.
-    first = first._replace(netted_minor=min(first.netted_minor, whole.netted_minor))
+    if look.shard is None:  # later payments can unlock more incoming funds than they cost
+        first = first._replace(netted_minor=min(first.netted_minor or 0, whole.netted_minor or 0))
+    else:
+        first, whole = (Need(each.gross_minor, None) for each in (first, whole))
     sums = len(own), _total(own), len(timed), _total(timed)
     return QueueNeeds(funds[account], *sums, first, whole)
 

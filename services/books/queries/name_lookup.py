@@ -11,6 +11,7 @@ from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.sharding.access import require_bank
 from tallystick.services.books.view_models import AsOf, Asset, Party
 from tallystick.services.books.visibility import Viewer
 
@@ -113,7 +114,8 @@ def require_readable_account(look: ReadSnapshot, viewer: Viewer, account: bytes)
     """Check that the viewer may read an account, and return its internal number.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if not, without revealing whether the account exists.
-    Otherwise raises `Refused(NOT_FOUND)` if it does not exist.
+    Otherwise raises `Refused(NOT_FOUND)` if it does not exist, or WRONG_SHARD if another shard has
+    it.
     """
     found = look.connection.execute(
         _select_account(look.tables.accounts), {"named": account}
@@ -126,6 +128,7 @@ def require_readable_account(look: ReadSnapshot, viewer: Viewer, account: bytes)
     if found is None or participant is None:
         missing = "The account was not found on the certified ledger."
         raise UnknownAccount(RejectReason.NOT_FOUND, missing, look.as_of)
+    require_bank(look, participant)
     number: int = found.number
     return number
 

@@ -1,14 +1,13 @@
 """Network status for supervisors: the validators with their latest votes, and open alerts."""
 
-import zlib
 from collections.abc import Sequence
 from typing import Final
 
 from sqlalchemy import ColumnElement, and_, or_, select
 
-from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
+from tallystick.services.books.block_store.stored_range import decode_range
 from tallystick.services.books.node_status import NodeState, node_states
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -40,7 +39,7 @@ def members(look: ReadSnapshot, viewer: Viewer) -> tuple[ValidatorStatus, ...]:
         .limit(CERTIFICATES_MAX)
     )
     for data in rows:
-        run = BLOCK_RUN.decode_own(zlib.decompress(data))
+        run = decode_range(data).run
         newest = run.blocks[-1].header
         for vote in run.certificate.votes:
             votes.setdefault(vote.signer, AsOf(newest.height, newest.time_ms))

@@ -20,6 +20,7 @@ from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
+    counterparty_range,
     distinct_reasons,
     entry_ranges,
     issued,
@@ -45,6 +46,7 @@ from tallystick.services.books.queries.page_cache import (
 )
 from tallystick.services.books.queries.row_mapping import lines_of, payments_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.sharding.access import foreign_bank, require_viewer
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import KnownPayment, Line, Page
 from tallystick.services.books.visibility import Viewer
@@ -61,6 +63,7 @@ _REASONS_NOT_USING_ID: Final = (
 
 def payments(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[KnownPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
+    require_viewer(look, viewer)
 
     def find(part: PaymentQuery) -> FoundRows:
         if viewer.is_customer:
@@ -73,7 +76,7 @@ def payments(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[K
     def holds(kept: CachedAt) -> bool | None:
         if not viewer.everything and kept.height < last_late_opening(look):
             return False
-        if not isinstance(wanted.other, bytes):
+        if not isinstance(wanted.other, bytes) or foreign_bank(look, [wanted.other]) is not None:
             return None
         other = account_number(look, wanted.other)
         quiet = has_no_activity_since(look, (other,), kept.height)
@@ -88,6 +91,7 @@ def entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Li
     A payment between two such accounts has one line for each, and both are always on the same page.
     Only filters on the payment itself apply.
     """
+    require_viewer(look, viewer)
     if viewer.is_customer:
         return own_entries(look, viewer, wanted)
     conditions = None if viewer.sees_nothing else filter_conditions(look, viewer, wanted)
@@ -196,6 +200,10 @@ def _ranges(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> list[In
         if wanted.is_unsettled:
             paid = payment_range(look, (rows.payer == number, failed), conditions + of_asset)
             return [*found, paid]
+        if foreign_bank(look, [other]) is not None:
+            issues = [*conditions, rows.payee == number, settled(look)]  # they have no payer entry
+            found += [payment_range(look, each, issues) for each in _issues_of(look, wanted)]
+            return [*found, counterparty_range(look, number, conditions + of_asset)]
         return [*found, *entry_ranges(look, number, wanted.asset, conditions)]
     conditions += of_asset
     if other is not None:

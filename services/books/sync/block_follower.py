@@ -37,6 +37,7 @@ from tallystick.services.books.projection.table_generations import (
 )
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.rebuild import rebuild_if_outdated
+from tallystick.services.books.sharding.shard import adopt_shard
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     open_alerts_of_kind,
@@ -112,6 +113,7 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
         )
         if stop.is_set():
             return
+        await database.write(adopt_shard, network.genesis, config.banks)
         follower = BlockFollower(network.genesis, NodeSelector(lines.nodes), database)
         comparing = BalanceReconciler(Books(database, network.genesis), lines)
         proofs = ProofCollector(database, lines)
@@ -277,8 +279,8 @@ class BlockFollower:
     def _keep(self, connection: Connection, found: Sequence[FetchedRange], payments: int) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
         runs, now_ms = [each.run for each in found], self._now_ms()
-        self._writer.write(connection, [block for run in runs for block in run.blocks])
-        store_ranges(connection, runs)
+        written = self._writer.write(connection, [block for run in runs for block in run.blocks])
+        store_ranges(connection, runs, written)
         record_progress(connection, found[-1].by, found[-1].node_height, now_ms, payments)
         if self._lacks_history:
             resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _NEXT, now_ms)

@@ -11,13 +11,14 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 import structlog
-from sqlalchemy import select
+from sqlalchemy import ColumnElement, select
 from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.queries.account_history import balances
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.sharding.access import foreign_bank
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     open_alerts_of_kind,
@@ -46,6 +47,12 @@ class BalanceProofSource(Protocol):
     async def account(self, account: bytes) -> ProvenBalances:
         """Return an account's verified balances. Raises `NoAnswer` if no node provides them."""
         ...
+
+
+def _is_stored(look: ReadSnapshot) -> ColumnElement[bool]:
+    """Return a SQL condition for the accounts whose balances the database has."""
+    bank = look.tables.accounts.c.participant
+    return bank.is_not(None) if look.shard is None else bank.in_(sorted(look.shard))
 
 
 class BalanceReconciler:
@@ -85,6 +92,7 @@ class BalanceReconciler:
         chosen = dict.fromkeys(
             map(bytes.fromhex, open_alerts_of_kind(look.connection, BooksAlertKind.BALANCE))
         )
+        chosen = {each: None for each in chosen if foreign_bank(look, [each]) is None}
         chosen |= dict.fromkeys(self._just_paid(look))
         chosen = dict.fromkeys(
             list(chosen)[: ACCOUNTS_AT_ONCE - 2]
@@ -92,7 +100,7 @@ class BalanceReconciler:
         accounts = look.tables.accounts.c
         in_order = look.connection.execute(
             select(accounts.number, accounts.account)
-            .where(accounts.number > self._passed, accounts.participant.is_not(None))
+            .where(accounts.number > self._passed, _is_stored(look))
             .order_by(accounts.number)
             .limit(ACCOUNTS_AT_ONCE - len(chosen))
         ).all()
@@ -112,7 +120,7 @@ class BalanceReconciler:
             return []
         self._paid = newest[0].position
         numbers = {number for row in newest for number in (row.payer, row.payee)} - {None}
-        known = accounts.number.in_(numbers), accounts.participant.is_not(None)
+        known = accounts.number.in_(numbers), _is_stored(look)
         return list(look.connection.scalars(select(accounts.account).where(*known)))
 
     async def _compare(self, account: bytes) -> int:

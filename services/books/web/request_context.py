@@ -17,6 +17,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import FRONT
 from tallystick.services.books.access_recorder import AccessRecorder
+from tallystick.services.books.api.shard_routing import admit_page
 from tallystick.services.books.queries import as_of
 from tallystick.services.books.queries.payee_names import for_people
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
@@ -162,6 +163,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
             if (front := request.app.get(FRONT)) is not None:
                 viewer = identity.viewer
                 await front.quotas.admit_request(f"page:{viewer.name}", viewer.participant, "page")
+            await admit_page(pages.books, request, identity.viewer)
             await _log_view(visit)
             return await handler(visit)
         except Refused as refused:
@@ -222,6 +224,7 @@ _STATUS: Final = {
     RejectReason.FORBIDDEN: 403,
     RejectReason.NOT_READY: 503,
     RejectReason.QUOTA_SPENT: 429,
+    RejectReason.WRONG_SHARD: 421,
 }
 
 

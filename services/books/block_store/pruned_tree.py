@@ -1,0 +1,61 @@
+"""A block's Merkle tree of which only some leaves are stored.
+
+Each gap between stored leaves is replaced by the roots of its largest complete subtrees. These are
+exactly the hashes that the stored leaves' inclusion paths need, and their places follow from the
+stored indexes.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from tallystick.network.proofs.merkle import MerkleProver, leaf_hash, node_hash, root_of
+from tallystick.network.wire.errors import invariant
+from tallystick.network.wire.hashing import leaf_hashes
+
+
+class PrunedTree(MerkleProver):
+    """Proves the stored leaves of a tree, with the same paths as the whole tree."""
+
+    __slots__ = ("_nodes",)
+
+    def __init__(self, size: int, leaves: Mapping[int, bytes], roots: bytes) -> None:
+        """Restore a tree from its stored leaves, by ascending index, and from `gap_roots`."""
+        self.size = size
+        self._nodes = {(0, index): leaf_hash(leaf) for index, leaf in leaves.items()}
+        for at, place in enumerate(_gaps(size, list(leaves))):
+            self._nodes[place] = roots[32 * at : 32 * at + 32]
+
+    def gap_roots(self, kept: Sequence[int]) -> bytes:
+        """Like the function `gap_roots`, for a subset of this tree's stored leaves."""
+        return b"".join(self._node(*place) for place in _gaps(self.size, kept))
+
+    def _node(self, depth: int, position: int) -> bytes:
+        found = self._nodes.get((depth, position))
+        if found is None:
+            invariant(depth > 0, "a leaf of a pruned tree is not stored", index=position)
+            children = (self._node(depth - 1, 2 * position + side) for side in (0, 1))
+            found = self._nodes[depth, position] = node_hash(*children)
+        return found
+
+
+def gap_roots(leaves: Sequence[bytes], kept: Sequence[int]) -> bytes:
+    """Return the concatenated hashes that replace all leaves but those at the `kept` indexes."""
+    hashes = leaf_hashes(leaves) if kept else []
+    return b"".join(
+        root_of(hashes[position << depth : position + 1 << depth]) if depth else hashes[position]
+        for depth, position in _gaps(len(leaves), kept)
+    )
+
+
+def _gaps(size: int, kept: Sequence[int]) -> Iterator[tuple[int, int]]:
+    """Yield (depth, position) of each largest complete subtree without a kept leaf.
+
+    A tree without any kept leaf has nothing to prove, and yields nothing.
+    """
+    start = 0
+    for end in (*kept, size) if kept else ():
+        while start < end:
+            width = min(start & -start or end, end - start)
+            depth = width.bit_length() - 1
+            yield depth, start >> depth
+            start += 1 << depth
+        start = end + 1

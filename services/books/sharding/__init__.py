@@ -1,0 +1,1 @@
+"""Sharded books: an instance that verifies whole blocks, but stores only some banks' data."""

@@ -1,0 +1,73 @@
+"""Refuses the queries that a shard would answer incompletely, and names the instance to ask.
+
+On full books, no function in this module refuses anything or reads the database.
+"""
+
+from collections.abc import Collection
+
+from sqlalchemy import select
+
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.network_check import WrongShard
+from tallystick.services.books.read_snapshot import ReadSnapshot
+from tallystick.services.books.sharding.shard import describe
+from tallystick.services.books.visibility import Viewer
+
+
+def wrong_shard(look: ReadSnapshot, bank: int | None) -> Refused:
+    """Return the refusal of a query about another shard's bank, or about all banks (None)."""
+    network, subject = look.network, "the whole network"
+    instances = [] if network is None else [*(network.books_balancers or network.books)]
+    if bank is not None:
+        subject = describe(frozenset({bank}), look.genesis) or f"bank {bank}"
+        shards = () if network is None else network.book_shards
+        instances = [each for each in shards if bank in each.banks] or instances
+    detail = f"This books instance has only the data of {describe(look.shard, look.genesis)}."
+    if not instances:
+        advice = f"Its network file lists no instance for {subject}; contact the operator."
+        return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank)
+    name, url = instances[0].name, instances[0].url
+    advice = f"For {subject}, use {name} at {url}."
+    return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank, books=name, url=url)
+
+
+def is_foreign(look: ReadSnapshot, bank: int | None) -> bool:
+    """Return whether another shard has this bank. An account without a bank is not foreign."""
+    return look.shard is not None and bank is not None and bank not in look.shard
+
+
+def foreign_bank(look: ReadSnapshot, accounts: Collection[bytes]) -> int | None:
+    """Return the bank of one of these accounts that another shard has, or None."""
+    if look.shard is None or not accounts:
+        return None
+    known = look.tables.accounts.c
+    banks = select(known.participant).where(known.account.in_(sorted(accounts)))
+    return min((b for b in look.connection.scalars(banks) if is_foreign(look, b)), default=None)
+
+
+def require_bank(look: ReadSnapshot, bank: int | None) -> None:
+    """Raise `Refused(WRONG_SHARD)` unless the database has this bank, or all banks (None)."""
+    if look.shard is not None and bank not in look.shard:
+        raise wrong_shard(look, bank)
+
+
+def check_service_bank(look: ReadSnapshot, bank: int | None) -> None:
+    """Raise `WrongShard` unless the database has the bank that a service works for (None: all)."""
+    if look.shard is not None and bank not in look.shard:
+        needed = describe(None if bank is None else frozenset({bank}), look.genesis)
+        raise WrongShard(
+            f"this service needs {needed}, but its books database is a shard that has only "
+            f"{describe(look.shard, look.genesis)}. Configure one of those banks, or another "
+            "books.toml"
+        )
+
+
+def require_viewer(look: ReadSnapshot, viewer: Viewer) -> None:
+    """Raise `Refused(WRONG_SHARD)` unless the database has everything that the viewer may see."""
+    if viewer.everything:
+        require_bank(look, None)
+    elif viewer.bank is not None:
+        require_bank(look, viewer.bank)
+    elif (bank := foreign_bank(look, viewer.accounts)) is not None:
+        require_bank(look, bank)

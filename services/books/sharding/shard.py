@@ -1,0 +1,81 @@
+"""The set of banks that a books database is limited to: its setting and its stored record."""
+
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert, select
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.tables import GENERATIONS, PERMANENT_METADATA, Number, tables_of
+from tallystick.wallet.transport.network_file import bank_numbers
+
+Shard: TypeAlias = frozenset[int] | None
+"""The numbers of a shard's banks, or None for full books."""
+
+SHARD_BANKS: Final = Table(
+    "shard_banks",
+    PERMANENT_METADATA,
+    Column("generation", Integer, primary_key=True, autoincrement=False),
+    Column("bank", Number, primary_key=True, autoincrement=False),
+)
+"""The banks of each table generation. A generation without rows has every bank."""
+
+
+def configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:
+    """Resolve the setting `banks`. Raises `OperationalError` for an unknown bank."""
+    try:
+        return frozenset(bank_numbers(banks, genesis)) or None
+    except ValueError as error:
+        raise OperationalError(f"banks: {error}") from None
+
+
+def shard_of(connection: Connection, generation: int) -> Shard:
+    """Return the banks that a table generation is limited to."""
+    banks = select(SHARD_BANKS.c.bank).where(SHARD_BANKS.c.generation == generation)
+    return frozenset(connection.scalars(banks)) or None
+
+
+def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
+    """Limit a generation that has no blocks yet to some banks, or to none."""
+    connection.execute(delete(SHARD_BANKS).where(SHARD_BANKS.c.generation == generation))
+    if shard is not None:
+        rows = [{"generation": generation, "bank": bank} for bank in sorted(shard)]
+        connection.execute(insert(SHARD_BANKS), rows)
+        # Other banks' accounts have no entries, so a search by counterparty needs its own index.
+        entries = tables_of(generation).entries.c
+        index = Index(f"entries_other_{generation}", entries.other, entries.position)
+        index.create(connection, checkfirst=True)
+
+
+def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) -> None:
+    """Record the setting `banks` in a database without blocks, or check it against the record.
+
+    Raises:
+        OperationalError: The database was filled for other banks.
+    """
+    wanted, columns = configured_shard(banks, genesis), GENERATIONS.c
+    current = select(columns.number, columns.height).where(columns.state == "current")
+    generation, height = connection.execute(current.with_for_update()).one()
+    recorded = shard_of(connection, generation)
+    if recorded == wanted:
+        return
+    if height:
+        raise OperationalError(
+            f"this database holds {describe(recorded, genesis)}, but the setting `banks` selects "
+            f"{describe(wanted, genesis)}. Restore the setting, or run `tallystick books rebuild` "
+            "to apply it"
+        )
+    record_shard(connection, generation, wanted)
+
+
+def describe(shard: Shard, genesis: Genesis) -> str:
+    """Return the names of a shard's banks, for use in a message."""
+    if shard is None:
+        return "all banks"
+    return ", ".join(each.name for each in genesis.participants if each.id in shard)
+
+
+def covers(shard: Shard, other: Shard) -> bool:
+    """Return whether `shard` stores everything that `other` does."""
+    return shard is None or (other is not None and other <= shard)

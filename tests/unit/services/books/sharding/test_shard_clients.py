@@ -1,0 +1,112 @@
+"""The SDK and `doctor` with a network file that lists shards."""
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from tallystick.cli.doctor.books_shards import diagnose_shards
+from tallystick.cli.doctor.findings import Verdict
+from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.services.books.config import load_config
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import BadFile, NotAccepted
+from tallystick.wallet.transport.network_file import NetworkFile
+from tests.books.ledgers import ALDER, BIRCH, Town
+from tests.books.stage import BooksStage
+from tests.security.stage import Issuer
+
+NOWHERE = {"name": "node", "url": "https://127.0.0.1:1", "tls_key_hash": "0" * 64}
+TOWN = Town()
+ALICE, BOB = TOWN.open(ALDER), TOWN.open(BIRCH)
+TOWN.seal(TOWN.issues(BOB, 9_00))
+(PAID,) = TOWN.seal(TOWN.pays(BOB, ALICE, 2_00))
+
+
+def _file(folder: Path, **lists: Any) -> Path:
+    (folder / "genesis.json").write_bytes(genesis_to_json(TOWN.genesis))
+    document = {"name": "town", "genesis": "genesis.json", "endpoints": [NOWHERE], **lists}
+    (folder / "network.json").write_text(json.dumps(document))
+    return folder
+
+
+def _entry(stage: BooksStage) -> dict[str, Any]:
+    key = x509.load_pem_x509_certificate(stage.certificate.encode()).public_key()
+    pin = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
+    return {
+        "name": stage.banks[0],
+        "url": f"https://127.0.0.1:{stage.edge.port}",
+        "tls_key_hash": pin,
+    }
+
+
+@pytest.fixture(scope="module")
+def stages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[BooksStage]]:
+    issuer = Issuer()
+    with pytest.MonkeyPatch.context() as patch:  # both trust one identity provider
+        patch.setattr("tests.books.stage.Issuer", lambda: issuer)
+        west, east = (
+            BooksStage(tmp_path_factory.mktemp("s"), TOWN, banks=(str(b),)) for b in (ALDER, BIRCH)
+        )
+    with ExitStack() as stack:
+        yield [stack.enter_context(each) for each in (west, east)]
+
+
+@pytest.mark.parametrize("kind", ["bank", "customer", "supervisor"])
+async def test_a_wallet_finds_its_shard(
+    stages: list[BooksStage], tmp_path: Path, kind: str
+) -> None:
+    shards = [_entry(each) | {"banks": each.banks} for each in stages]
+    token = stages[0].supervisor if kind == "supervisor" else getattr(stages[0], kind)(BOB)
+    async with Wallet(_file(tmp_path, book_shards=shards), token=token) as wallet:
+        assert await wallet.books.save(BOB.account, {}, tmp_path / "statement.csv") > 0
+    async with Wallet(tmp_path, token=token) as wallet:
+        assert len(await wallet.books.history(BOB.account, 9, True, {})) == 2
+        assert await wallet.books.outcome(BOB.account, bytes(32), 0) is None
+
+
+async def test_a_shard_listed_as_full_books_never_reports_an_id_as_unused(
+    stages: list[BooksStage], tmp_path: Path
+) -> None:
+    async with Wallet(
+        _file(tmp_path, books=[_entry(stages[0])]), token=stages[0].bank(BOB)
+    ) as wallet:
+        with pytest.raises(NotAccepted, match="only the data of Alder Bank"):
+            await wallet.books.outcome(BOB.account, PAID.id, 0)
+
+
+@pytest.mark.parametrize(
+    ("banks", "books", "verdict", "says"),
+    [
+        ([1, "alder bank", str(BIRCH), 4], [], Verdict.OK, "all 4 banks"),
+        ([1, 2, BIRCH], [], Verdict.MEND, "no shard covers Cedar Bank"),
+        ([1, 2, BIRCH], [NOWHERE], Verdict.LOOK, "no shard covers Cedar Bank"),
+        (["Elm"], [], Verdict.MEND, "there is no bank 'Elm'"),
+    ],
+)
+def test_doctor_notices_a_bank_without_a_shard(
+    tmp_path: Path, banks: Any, books: Any, verdict: Verdict, says: str
+) -> None:
+    finding = diagnose_shards(
+        _file(tmp_path, books=books, book_shards=[NOWHERE | {"banks": banks}])
+    )
+    assert (finding.verdict, says in finding.says) == (verdict, True)
+
+
+def test_a_shard_needs_a_list_of_banks(tmp_path: Path) -> None:
+    with pytest.raises(BadFile, match=r"book_shards: .*banks"):
+        NetworkFile.load(_file(tmp_path, book_shards=[NOWHERE]))
+
+
+def test_the_setting_takes_names_and_numbers(tmp_path: Path) -> None:
+    paths = "".join(
+        f'{n} = "x"\n' for n in ("network", "token", "tls_key", "tls_certificate", "jwks")
+    )
+    (tmp_path / "books.toml").write_text(paths + 'banks = [2, "Cedar Bank"]')
+    assert load_config(tmp_path / "books.toml").banks == ("2", "Cedar Bank")
