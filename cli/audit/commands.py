@@ -7,13 +7,16 @@ blocks.
 Each command imports its implementation lazily to keep startup fast.
 """
 
+from datetime import datetime
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from tallystick.cli.audit.extra import require
 from tallystick.cli.ledger.commands import KeyOption
 from tallystick.cli.options import Json
+from tallystick.cli.output import error_text, fail
 
 audit_app = typer.Typer(no_args_is_help=True, help="Re-execute, export and verify the history.")
 
@@ -76,3 +79,95 @@ def replay(
 
     options = ReplayOptions(first, last, workers, ray, write_snapshots, snapshot_interval, as_json)
     replay_history(sources or (), config, genesis, key or (), options)
+
+
+@audit_app.command("export")
+def export(
+    to: Annotated[
+        Path, typer.Option("--to", metavar="DIR", help="The export's folder, new or existing.")
+    ],
+    sources: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="[DIR]...", help="Data directories, backups and archives."),
+    ] = None,
+    config: Annotated[
+        Path | None,
+        typer.Option("--config", help="A node's node.toml. Add --token if the node is running."),
+    ] = None,
+    genesis: Annotated[
+        Path | None,
+        typer.Option("--genesis", help="The network's genesis file. Needed without --config."),
+    ] = None,
+    key: KeyOption = None,
+    token: Annotated[
+        Path | None,
+        typer.Option(help="File with a token that has the read:all scope, for a running node."),
+    ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option(metavar="URL", help="A running node on another machine, instead of --config."),
+    ] = None,
+    certificate: Annotated[
+        Path | None, typer.Option(help="The TLS certificate of the node at --node.")
+    ] = None,
+    through: Annotated[
+        datetime | None,
+        typer.Option(
+            formats=["%Y-%m-%d"],
+            metavar="YYYY-MM-DD",
+            help="The last UTC day to export. The default is yesterday.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Write each closed day as Parquet files. Days that are already exported are kept."""
+    require("pyarrow", "export", as_json)
+    from tallystick.cli.audit.export import Sources, export_days
+
+    given = Sources(sources or (), config, genesis, key or (), token, node, certificate)
+    export_days(given, to, None if through is None else through.date(), as_json)
+
+
+@audit_app.command("verify")
+def verify(
+    folder: Annotated[Path, typer.Argument(help="The export's folder.")],
+    genesis: Annotated[
+        Path, typer.Option("--genesis", help="Your own copy of the network's genesis file.")
+    ],
+    through: Annotated[
+        datetime | None,
+        typer.Option(
+            formats=["%Y-%m-%d"], metavar="YYYY-MM-DD", help="A UTC day that the export must reach."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Check every row of an export against the certified history, without a node."""
+    require("pyarrow", "verify", as_json)
+    from tallystick.cli.audit.export import verify_export
+
+    verify_export(folder, genesis, None if through is None else through.date(), as_json)
+
+
+@audit_app.command("query")
+def query(
+    folder: Annotated[Path, typer.Argument(help="The export's folder.")],
+    sql: Annotated[str | None, typer.Argument(help="A query in DuckDB's SQL.")] = None,
+    file: Annotated[Path | None, typer.Option(help="Read the query from this file.")] = None,
+    as_json: Json = False,
+) -> None:
+    """Run SQL on an export, in which each table is a view over all days."""
+    require("duckdb", "query", as_json)
+    from tallystick.cli.audit.query import run_query
+
+    if (sql is None) == (file is None):
+        fail(as_json, "give either a query or --file")
+    if file is not None:
+        try:
+            data = file.read_bytes()
+            sql = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        except OSError as error:
+            fail(as_json, error_text(error))
+        except UnicodeDecodeError:
+            fail(as_json, f"{file} is not Unicode text; save it as UTF-8")
+    run_query(folder, sql or "", as_json)

@@ -1,4 +1,4 @@
-"""The `audit` demo: a regulator re-executes a generated month on Ray while a worker is killed."""
+"""The `audit` demo: a regulator exports a generated month, and re-executes it on Ray."""
 
 import argparse
 import json
@@ -6,6 +6,7 @@ import shutil
 from importlib.util import find_spec
 from typing import Any
 
+from demos.audit_export import export_and_query
 from demos.display import DemoConsole
 from localnet.certified_month import Month, generate_month
 from localnet.network import ScriptError, stop_left_over
@@ -28,7 +29,7 @@ def play(stage: DemoConsole, options: argparse.Namespace) -> int:
     month = generate_month(folder)
     stage.tell(f"{month.payments:,} payments in 30 days, at protocol levels 1 to {NEWEST}")
     facts: dict[str, Any] = {"payments": month.payments}
-    passed = [replay_on_ray(stage, month, facts)]
+    passed = [export_and_query(stage, month, facts), replay_on_ray(stage, month, facts)]
     if options.json:
         options.json.write_text(json.dumps(facts, indent=1) + "\n")
     stage.console.print(f"\n[dim]The network's files are in {folder}[/]")

@@ -55,7 +55,7 @@ from tallystick.node.maintenance.verify.window_checks import check_windows
 
 DIFFERENCES_MAX: Final = 20
 """Maximum number of wrong rows that are named for one state."""
-_NOT_READ: Final = (schema.BLOCK, schema.LINK, schema.ENDED, schema.PENDING)
+NOT_READ: Final = (schema.BLOCK, schema.LINK, schema.ENDED, schema.PENDING)
 """Tables that execution writes but never reads."""
 
 
@@ -131,7 +131,7 @@ class SegmentExecutor:
         except Damaged as damaged:
             return str(damaged)
         self._live = LiveRows.after(head.horizon.header.time_ms, self._genesis.parameters)
-        self._store.write([_rows_of(head)])
+        self._store.write([head_rows(head)])
         return None
 
     def load(self, rows: Sequence[Row]) -> str | None:
@@ -186,7 +186,7 @@ class SegmentExecutor:
             self._problem = found.problem
         ledger = self._ledger
         pairs = ledger.rows.drain()
-        self._store.write([{key: row for key, row in pairs.items() if key[:1] not in _NOT_READ}])
+        self._store.write([{key: row for key, row in pairs.items() if key[:1] not in NOT_READ}])
         ledger.blocks.history.forget(ledger.height + 1)
         cpu_s = time.process_time() - self._cpu_s
         reached = ledger.height, ledger.link, ledger.state.root, ledger.time_ms
@@ -224,22 +224,12 @@ class SegmentExecutor:
         ledger, record = self._ledger, present(self._last, "no block was executed")
         parameters, mark = self._genesis.parameters, self._store.get(MARK_KEY)
         self._live = LiveRows.after(ledger.time_ms, parameters, mark)
-        self._rows = self._live_rows()
+        self._rows = live_rows(self._store, self._live)
         return head_of(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
 
     def next_rows(self) -> list[Row]:
         """Return more rows of the current state, or none at its end."""
         return next(self._rows, [])
-
-    def _live_rows(self) -> Iterator[list[Row]]:
-        """Yield the live rows, and delete the others so that later scans stay short."""
-        for table in TABLES:
-            for rows in batched(self._store.scan(table)):
-                expired: Pairs = {key: None for key, row in rows if not self._live.has(key, row)}
-                if expired:
-                    self._store.write([expired])
-                if len(expired) < len(rows):
-                    yield [row for row in rows if row[0] not in expired]
 
     def begin_comparison(self, head: Head, in_detail: bool) -> str | None:
         """Start comparing a claimed state with the current one. The quick comparison needs no
@@ -281,7 +271,18 @@ class SegmentExecutor:
         return sum(map(int.from_bytes, digests))
 
 
-def _rows_of(head: Head) -> Pairs:
+def live_rows(store: WritableStore, live: LiveRows) -> Iterator[list[Row]]:
+    """Yield the live rows of a state, and delete the others so that later scans stay short."""
+    for table in TABLES:
+        for rows in batched(store.scan(table)):
+            expired: Pairs = {key: None for key, row in rows if not live.has(key, row)}
+            if expired:
+                store.write([expired])
+            if len(expired) < len(rows):
+                yield [row for row in rows if row[0] not in expired]
+
+
+def head_rows(head: Head) -> Pairs:
     """Return the rows from which a `Ledger` loads its last block and its validator sets."""
     horizon, height = head.horizon, head.horizon.header.height
     record = BlockRecord(horizon.header, horizon.result, head.certificate, (), ())

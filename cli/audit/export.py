@@ -1,0 +1,186 @@
+"""Implements `tallystick audit export` and `tallystick audit verify`."""
+
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import date, timedelta
+from pathlib import Path
+
+import typer
+
+from tallystick.cli.audit.history_sources import opened_history
+from tallystick.cli.audit.node_blocks import HistoryThenNode
+from tallystick.cli.ledger.ledger_source import keys_named, keys_of, read_genesis
+from tallystick.cli.ledger.progress_output import ProgressDisplay
+from tallystick.cli.node_client import NodeClient
+from tallystick.cli.options import settings_of
+from tallystick.cli.output import error_text, fail, print_result
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.maintenance.export.exporter import Exporter
+from tallystick.node.maintenance.export.manifest import Manifest
+from tallystick.node.maintenance.export.mismatch import Mismatch
+from tallystick.node.maintenance.export.tables import day_of
+from tallystick.node.maintenance.export.verifier import Verifier
+from tallystick.node.maintenance.prune.archive import Archive
+from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.replay.problems import ProblemFound
+from tallystick.node.storage.folder_lock import FolderInUse
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """The options that say where to read blocks."""
+
+    folders: Sequence[Path]
+    config: Path | None
+    genesis: Path | None
+    keys: Sequence[str]
+    token: Path | None
+    node: str | None
+    certificate: Path | None
+
+
+def export_days(sources: Sources, folder: Path, through: date | None, as_json: bool) -> None:
+    """Export the closed days, print the result, and exit with the corresponding code."""
+    today, display = day_of(unix_ms()), ProgressDisplay(as_json)
+    through = through or today - timedelta(days=1)
+    if through >= today:
+        fail(as_json, f"{through} has not ended in UTC; set --through to an earlier day")
+    problem: dict[str, object] | None = None
+    try:
+        with _opened(sources, as_json) as source:
+            exporter = Exporter(folder, source.history.genesis, source, through, display)
+            if not as_json:
+                exporter.on_day = _print_day
+            try:
+                exporter.run()
+            except (ProblemFound, Mismatch) as error:
+                problem = _problem(error)
+    except (OperationalError, OSError) as error:
+        display.finish()
+        message = error_text(error)
+        if isinstance(error, FolderInUse):
+            message = "the node is running: pass --token to read its blocks through its API"
+        fail(as_json, message)
+    seconds, written = display.finish(), exporter.written
+    document = {
+        "complete": problem is None,
+        "through": str(through),
+        "written": [str(each.day) for each in written],
+        "already_exported": len(exporter.existing),
+        "transactions": sum(each.tables["transactions"].rows for each in written),
+        "problem": problem,
+        "seconds": round(seconds, 3),
+    }
+    summary = (
+        f"days written: {len(written):,}, with {document['transactions']:,} transactions, in "
+        f"{seconds:.1f} s; already exported: {len(exporter.existing):,}"
+    )
+    _finish(as_json, document, problem, [summary], f"{folder} is complete through {through}")
+
+
+def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bool) -> None:
+    """Verify an export, print the result, and exit with the corresponding code."""
+    display, problem = ProgressDisplay(as_json), None
+    if not folder.is_dir():
+        fail(as_json, f"{folder} is not a directory")
+    try:
+        verifier = Verifier(folder, read_genesis(genesis), through, display)
+        verifier.run()
+    except Mismatch as error:
+        problem = _problem(error)
+    except (OperationalError, OSError) as error:
+        display.finish()
+        fail(as_json, error_text(error))
+    seconds, days = display.finish(), verifier.verified
+    rows = sum(table.rows for each in days for table in each.tables.values())
+    document: dict[str, object] = {
+        "sound": problem is None,
+        "days": len(days),
+        "rows": rows,
+        "verified": None,
+        "problem": problem,
+        "seconds": round(seconds, 3),
+    }
+    lines = [f"days verified: {len(days):,}, with {rows:,} rows, in {seconds:.1f} s"]
+    if days:
+        last = days[-1]
+        reached = {"day": str(last.day), "height": last.last_height, "link": last.block_hash}
+        document["verified"] = reached | {"state_root": last.state_root}
+        lines.append(f"verified from genesis through {last.day}, block {last.last_height:,}")
+        lines.append(f"block hash {last.block_hash}")
+        if problem is None and through is None:
+            lines.append("later days may have been removed: pass --through DATE to require them")
+    _finish(as_json, document, problem, lines, "sound")
+
+
+def _finish(
+    as_json: bool,
+    document: dict[str, object],
+    problem: dict[str, object] | None,
+    lines: Sequence[str],
+    success: str,
+) -> None:
+    print_result(as_json, document, *lines, f"problem: {problem['what']}" if problem else success)
+    if problem is not None:
+        raise typer.Exit(4 if problem["kind"] == "diverged" else 3)
+
+
+def _problem(error: ProblemFound | Mismatch) -> dict[str, object]:
+    if isinstance(error, ProblemFound):
+        found = error.problem
+        return {"kind": found.kind, "what": str(found), "height": found.height}
+    day = None if error.day is None else str(error.day)
+    return {
+        "kind": error.kind,
+        "what": str(error),
+        "day": day,
+        "table": error.table,
+        "row": error.row,
+    }
+
+
+def _print_day(manifest: Manifest) -> None:
+    line = (
+        f"{manifest.day}: blocks {manifest.first_height:,} to {manifest.last_height:,}, "
+        f"{manifest.tables['transactions'].rows:,} transactions"
+    )
+    typer.echo(("\r\x1b[K" if sys.stderr.isatty() else "") + line, err=True)
+
+
+@contextmanager
+def _opened(sources: Sources, as_json: bool) -> Iterator[HistoryThenNode]:
+    """Open the folders and, if there is a token, the running node."""
+    settings = None if sources.config is None else settings_of(sources.config, as_json)
+    if sources.token is None:
+        if sources.node is not None or sources.certificate is not None:
+            raise OperationalError("reading from a running node requires --token")
+        with opened_history(sources.folders, sources.config, sources.genesis, sources.keys) as both:
+            yield HistoryThenNode(both[0])
+        return
+    token = sources.token.read_bytes().decode("ascii", "ignore").strip()
+    if not token or not token.isprintable():
+        raise OperationalError(f"{sources.token} must contain one access token and nothing else")
+    if sources.node is not None and sources.certificate is not None:
+        node = NodeClient.at(sources.node, sources.certificate, token)
+    elif settings is not None and sources.node is None:
+        certificate = sources.certificate or settings.tls_certificate
+        node = NodeClient(settings.api_host, settings.api_port, certificate, token)
+    else:
+        raise OperationalError("--token requires --config, or --node with --certificate")
+    genesis = sources.genesis or (None if settings is None else settings.genesis)
+    if genesis is None:
+        raise OperationalError("--genesis is required: give your own copy of the genesis file")
+    with ExitStack() as stack:
+        if sources.folders:
+            opened = opened_history(sources.folders, None, genesis, sources.keys)
+            history = stack.enter_context(opened)[0]
+        else:
+            history = History(read_genesis(genesis))
+        if settings is not None and settings.storage.archive is not None:
+            keys = (*keys_named(sources.keys), *keys_of(settings))
+            if (archive := Archive(settings.storage.archive, keys)).has_files:
+                history.add_archive(archive)
+        yield HistoryThenNode(history, node)

@@ -1,0 +1,13 @@
+"""Checks that the `audit` extra is installed before a command imports it."""
+
+from importlib.util import find_spec
+
+from tallystick.cli.output import fail
+from tallystick.common.install_hint import pip_install
+
+
+def require(module: str, command: str, as_json: bool) -> None:
+    """Exit with installation instructions if `module` is not installed."""
+    if find_spec(module) is None:
+        install = pip_install("audit")
+        fail(as_json, f"`tallystick audit {command}` needs {module}. Install it with: {install}")

@@ -1,0 +1,83 @@
+"""Reads blocks from local folders and then from a running node. Nothing here is verified."""
+
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from tallystick.cli.node_client import NodeClient
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, GivenRun
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
+
+RETRY_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
+"""The pauses before repeating a request that a busy node refused."""
+_BUSY: Final = (RejectReason.QUOTA_SPENT, RejectReason.OVERLOADED)
+_NIL: Final = b"\xc0"
+
+
+@dataclass(slots=True)
+class HistoryThenNode:
+    """A `BlockSource` with the blocks of `history`, followed by the later blocks of `node`."""
+
+    history: History
+    node: NodeClient | None = None
+    _node_height: int = 0
+
+    @property
+    def height(self) -> int:
+        return max(self.history.height, self._node_height)
+
+    def blocks(self, first: int) -> Iterator[tuple[str, BlockRecord]]:
+        stored = max(0, self.history.height + 1 - first)
+        for block in islice(self.history.blocks(first), stored):
+            yield block.source, block.record
+        height = first + stored
+        while self.node is not None and (run := self._fetch(self.node, height)) is not None:
+            for each in run.blocks:
+                parts = each.header, each.result, run.certificate, each.bodies, each.outcomes
+                yield _name(self.node), BlockRecord(*parts)
+            height += len(run.blocks)
+
+    def _fetch(self, node: NodeClient, first: int) -> BlockRun | None:
+        """Return the node's next range of blocks, or None if it has no more."""
+        try:
+            given = msgspec.msgpack.decode(_read(node, first), type=GivenRun)
+            run = None if bytes(given.run) == _NIL else BLOCK_RUN.decode(bytes(given.run))
+        except (msgspec.DecodeError, Refused):
+            what = f"the response for block {first} is malformed"
+            raise ProblemFound(Problem(Kind.BAD_BLOCK, first, what, _name(node))) from None
+        self._node_height = given.height
+        chain = chain_of(genesis_hash(self.history.genesis))
+        if run is not None and run.blocks[0].header.chain != chain:
+            raise OperationalError(
+                f"{_name(node)} belongs to a different network than the genesis file. Use the "
+                "genesis file of its network"
+            )
+        return run
+
+
+def _name(node: NodeClient) -> str:
+    return f"the node at {node.host}:{node.port}"
+
+
+def _read(node: NodeClient, first: int) -> bytes:
+    delays = iter(RETRY_DELAYS_S)
+    while True:
+        try:
+            return node.read(f"/v1/blocks?from={first}")
+        except OperationalError as error:
+            if f": {RejectReason.BELOW_SNAPSHOT.code}: " in str(error):
+                what = f"block {first} is no longer stored: add the archive or a backup that has it"
+                raise ProblemFound(Problem(Kind.MISSING_BLOCKS, first, what, _name(node))) from None
+            is_busy = any(f": {each.code}: " in str(error) for each in _BUSY)
+            if not is_busy or (delay_s := next(delays, None)) is None:
+                raise
+            time.sleep(delay_s)

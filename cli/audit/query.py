@@ -1,0 +1,71 @@
+"""Implements `tallystick audit query`, which runs SQL on an export with DuckDB."""
+
+import glob
+from collections.abc import Iterator, Sequence
+from decimal import Decimal
+from pathlib import Path
+from typing import Final
+
+import duckdb
+
+from tallystick.cli.output import fail, print_result
+from tallystick.node.maintenance.export.tables import views_sql
+
+ROWS_MAX: Final = 100_000
+"""Maximum number of rows to print. `COPY` writes a result of any size to a file."""
+
+
+def connect(folder: Path) -> duckdb.DuckDBPyConnection:
+    """Return an in-memory database with one view per table of the export.
+
+    The views are defined by this release, and not read from the folder, which may be untrusted.
+    """
+    connection = duckdb.connect(config={"autoinstall_known_extensions": False})
+    connection.execute(views_sql(f"{glob.escape(str(folder.resolve()))}/"))
+    return connection
+
+
+def run_query(folder: Path, sql: str, as_json: bool) -> None:
+    """Run SQL on an export, and print the result of its last statement."""
+    if not any(folder.glob("day=*")):
+        fail(as_json, f"{folder} does not contain an exported day")
+    try:
+        with connect(folder) as connection:
+            if not connection.extract_statements(sql):
+                fail(as_json, "the query is empty")
+            result = connection.execute(sql)
+            names = [each[0] for each in result.description or ()]
+            rows = [[_plain(each) for each in row] for row in result.fetchmany(ROWS_MAX + 1)]
+    except duckdb.Error as error:
+        fail(as_json, str(error))
+    if len(rows) > ROWS_MAX:
+        fail(
+            as_json,
+            f"the result has more than {ROWS_MAX:,} rows. Add a LIMIT, or write it to a file with "
+            "COPY (SELECT …) TO 'result.csv'",
+        )
+    print_result(
+        as_json, {"columns": names, "rows": rows}, *(() if as_json else _lines(names, rows))
+    )
+
+
+def _plain(value: object) -> object:
+    """Return a JSON value. Decimals become text, so that no digit is lost."""
+    if value is None or isinstance(value, int | float | str):
+        return value
+    if isinstance(value, bytes):
+        return value.hex()
+    return f"{value:f}" if isinstance(value, Decimal) else str(value)
+
+
+def _lines(names: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
+    """Yield an aligned table. Control characters are escaped, because the files may be forged."""
+    texts = [["NULL" if each is None else str(each) for each in row] for row in (names, *rows)]
+    cells = [[each if each.isprintable() else repr(each) for each in row] for row in texts]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    numeric = [any(type(row[at]) in (int, float) for row in rows) for at in range(len(names))]
+    for row in cells:
+        aligned = zip(row, widths, numeric, strict=True)
+        yield "  ".join(
+            text.rjust(width) if right else text.ljust(width) for text, width, right in aligned
+        ).rstrip()

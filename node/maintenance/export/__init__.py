@@ -1,0 +1,1 @@
+"""Exports the history as Parquet files, one folder per day, and verifies such an export."""

@@ -1,0 +1,254 @@
+"""Derives the rows that one executed block contributes to an export."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from typing import Final, NamedTuple
+
+import msgspec
+
+from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
+from tallystick.contracts.aml.rules.fraud_score import R28
+from tallystick.contracts.aml.rules.per_payment import R01, R02
+from tallystick.contracts.aml.rules.rolling_total import R04
+from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
+from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, calendar_key
+from tallystick.network.proofs.control_records import CONTROLS, CONTROLS_RECORD
+from tallystick.network.proofs.postings import postings_of, was_queued
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
+from tallystick.network.wire.blocks import HEADER, RESULT
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.json_codec import to_readable
+from tallystick.network.wire.reason_codes import BY_NUMBER
+from tallystick.network.wire.transactions import (
+    Envelope,
+    Instruction,
+    Issue,
+    Payment,
+    Redeem,
+    Seize,
+    Transaction,
+    Transfer,
+)
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.network.wire.transactions.queues import date_of
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.maintenance.export import tables
+from tallystick.node.maintenance.export.tables import DAY_MS, EPOCH, Row, Table
+
+CERTIFICATE: Final = Codec(Certificate, bytes_max=8_192)
+
+_KINDS: Final = {number: name.lower() for number, name in ALL_KIND_NAMES.items()}
+_STATUSES: Final = {each.value: each.name.lower() for each in Status}
+_CAUSES: Final = {each.value: each.name.lower() for each in Cause}
+_REASONS: Final = {number: each.code for number, each in BY_NUMBER.items() if number}
+_NOT_DETAILS: Final = {*Envelope.__struct_fields__, "witnesses"}
+_FIXED_MEASURES: Final = {
+    R01: "sent_amount",
+    R02: "reviewable_amount",
+    R04: "sent_amount",
+    R28: "fraud_score",
+}
+
+
+class _Leg(NamedTuple):
+    number: int
+    payer: bytes | None
+    payee: bytes | None
+    asset: str
+    amount_minor: int
+
+
+@cache
+def describe_rule(rule: int) -> tuple[str, str, bool]:
+    """Return the source and the measure of a rule number, and whether it counts per customer."""
+    if rule == RESTRICTION_RULE:
+        return "restriction", "restriction", False
+    row = row_rule(rule)
+    if row is None:
+        return "network", _FIXED_MEASURES[rule], False
+    return row.source.name.lower(), row.measure.name, row.per_customer
+
+
+def fixed_window_s(rule: int) -> int:
+    """Return the look-back period of a rule that is not a limit row."""
+    return DAY_S if rule == R04 else 0
+
+
+def block_rows(
+    ledger: Ledger, banks: Mapping[int, str], layer: Layer, certificate: Certificate | None
+) -> list[tuple[Table, list[Row]]]:
+    """Return the rows of a block that is executed on `ledger` but not yet applied.
+
+    `certificate` is the block's own, or None if only a later block is certified.
+    """
+    header, result, block = layer.header, layer.result, _Block(ledger, banks, layer)
+    summary = (
+        *(header.height, header.time_ms, layer.link.hex(), header.epoch, header.proposer),
+        *(len(layer.bodies), result.state_root.hex(), HEADER.encode(header), RESULT.encode(result)),
+        None if certificate is None else CERTIFICATE.encode(certificate),
+    )
+    payments, entries = block.movements()
+    return [
+        (tables.BLOCKS, [summary]),
+        (tables.TRANSACTIONS, list(block.transactions())),
+        (tables.PAYMENTS, payments),
+        (tables.ENTRIES, entries),
+        (tables.FINDINGS, [*block.payer_findings(), *block.payee_findings()]),
+    ]
+
+
+class _Block:
+    """An executed block, with the lookups that its rows share."""
+
+    def __init__(self, ledger: Ledger, banks: Mapping[int, str], layer: Layer) -> None:
+        self._ledger, self._layer, self._state = ledger, layer, ledger.state_at(layer.link)
+        self._height, self._time_ms = layer.header.height, layer.header.time_ms
+        self._outcomes = [OUTCOME.decode_own(each) for each in layer.changes.outcomes]
+        self._parties: dict[bytes | None, tuple[str | None, str | None]] = {None: (None, None)}
+        self._dates: dict[str, int] = {}
+        self._banks = banks
+
+    def _party(self, name: bytes | None) -> tuple[str | None, str | None]:
+        """Return an account in hex and its bank. The bank is None if the account does not exist."""
+        if name is not None and name not in self._parties:
+            account = self._state.account(name)
+            bank = None if account is None else self._banks[account.participant]
+            self._parties[name] = name.hex(), bank
+        return self._parties[name]
+
+    def _business_date(self, asset: str) -> int:
+        """Return the asset's business date as of the parent block, or else the UTC date."""
+        if asset not in self._dates:
+            record = self._ledger.state.record(calendar_key(asset))
+            calendar = None if record is None else CALENDAR_RECORD.decode_own(record)
+            day = None if calendar is None else calendar.day_at(self._ledger.time_ms)
+            utc = self._time_ms // DAY_MS
+            self._dates[asset] = utc if day is None else (date_of(day.date) - EPOCH).days
+        return self._dates[asset]
+
+    def transactions(self) -> Iterator[Row]:
+        for body, outcome in zip(self._layer.bodies, self._outcomes, strict=False):
+            yield (
+                *(self._height, outcome.index, self._time_ms, outcome.digest.hex()),
+                *(_KINDS[outcome.kind], *self._party(outcome.account), outcome.id.hex()),
+                *(_STATUSES[outcome.status], _REASONS.get(outcome.reason)),
+                *(_details(body.transaction), body.raw),
+            )
+
+    def movements(self) -> tuple[list[Row], list[Row]]:
+        """Return the rows of `payments` and of `entries`."""
+        layer, height, party = self._layer, self._height, self._party
+        about: list[Transaction] = [each.transaction for each in layer.bodies]
+        about += [each.transaction for each in layer.changes.ended]
+        payments: list[Row] = []
+        entries: list[Row] = []
+        netting_step = None
+        for transaction, outcome in zip(about, self._outcomes, strict=True):
+            step = index = outcome.index
+            queued, digest = was_queued(transaction, outcome), outcome.digest.hex()
+            if queued and outcome.status == Status.SETTLED:
+                step = netting_step = index if netting_step is None else netting_step
+            result = (
+                *(_STATUSES[outcome.status], _REASONS.get(outcome.reason), _CAUSES[outcome.cause]),
+                *(queued, *_terms(transaction)),
+            )
+            payments += [
+                (
+                    height, index, leg.number, step, self._time_ms, self._business_date(leg.asset),
+                    digest, _KINDS[outcome.kind], *party(leg.payer), *party(leg.payee), leg.asset,
+                    leg.amount_minor, _moved_minor(leg, outcome), *result,
+                )
+                for leg in _legs(transaction)
+            ]  # fmt: skip
+            for at, each in enumerate(postings_of(transaction, outcome)):
+                if each.in_minor or each.out_minor or each.reserved_minor:
+                    entries.append((
+                        height, index, at, step, self._time_ms, self._business_date(each.asset),
+                        digest, *party(each.account), each.asset,
+                        each.in_minor, each.out_minor, each.reserved_minor,
+                    ))  # fmt: skip
+        return payments, entries
+
+    def payer_findings(self) -> Iterator[Row]:
+        shown = self._layer.changes.findings
+        for at, outcome in enumerate(self._outcomes):
+            about = outcome.digest, outcome.account, "payer"
+            for old in outcome.findings:
+                if old.outcome:
+                    values = old.outcome, old.observed_minor, old.threshold_minor
+                    yield self._finding(*about, old.rule, fixed_window_s(old.rule), values)
+            if at < len(shown) and shown[at]:
+                for new in SHOWN_FINDINGS.decode_own(shown[at]).findings:
+                    if new.outcome:
+                        values = new.outcome, new.observed, new.threshold
+                        yield self._finding(*about, new.rule, new.window_s, values)
+
+    def payee_findings(self) -> Iterator[Row]:
+        """Yield the findings that this block added to payees' controls records."""
+        records = self._layer.changes.records
+        for key in sorted(key for key in records if key.startswith(CONTROLS)):
+            value, account = records[key], key.removeprefix(CONTROLS)[:20]
+            for each in () if value is None else CONTROLS_RECORD.decode_own(value).incoming:
+                if each.height == self._height:
+                    about = each.payment, account, "payee"
+                    values = each.outcome, each.observed, each.threshold
+                    yield self._finding(*about, each.rule, each.window_s, values)
+
+    def _finding(
+        self,
+        digest: bytes,
+        account: bytes,
+        side: str,
+        rule: int,
+        window_s: int,
+        values: tuple[int, int, int],
+    ) -> Row:
+        (name, bank), (action, observed, threshold) = self._party(account), values
+        return (
+            *(self._height, digest.hex(), name, rule, window_s, self._time_ms, bank, side),
+            *(*describe_rule(rule), DECISIONS[action].lower(), observed, threshold),
+        )
+
+
+def _details(transaction: Transaction) -> str | None:
+    """Return a transaction's own fields as JSON, or None if `payments` has the relevant ones."""
+    if isinstance(transaction, Transfer | Payment):
+        return None
+    fields = to_readable(transaction)
+    own = {name: value for name, value in fields.items() if name not in _NOT_DETAILS}
+    return msgspec.json.encode(own).decode()
+
+
+def _legs(transaction: Transaction) -> Sequence[_Leg]:
+    """Return the legs that a transaction's outcomes move: for a deal, only the sender's."""
+    if isinstance(transaction, Instruction):
+        return [
+            _Leg(number, leg.debtor, leg.creditor, leg.asset, leg.amount_minor)
+            for number, leg in enumerate(transaction.legs)
+            if leg.debtor == transaction.account
+        ]
+    if not isinstance(transaction, Transfer | Payment | Issue | Seize | Redeem):
+        return ()
+    debtor = transaction.holder if isinstance(transaction, Seize) else transaction.account
+    payer = None if isinstance(transaction, Issue) else debtor
+    payee = None if isinstance(transaction, Redeem) else transaction.creditor
+    return [_Leg(0, payer, payee, transaction.asset, transaction.amount_minor)]
+
+
+def _moved_minor(leg: _Leg, outcome: Outcome) -> int:
+    if outcome.status != Status.SETTLED:
+        return 0
+    return outcome.moved_minor[leg.number] if isinstance(outcome, Outcome2) else leg.amount_minor
+
+
+def _terms(transaction: Transaction) -> tuple[int, bool, int | None]:
+    """Return a payment's priority, whether it is made for a customer, and its deadline."""
+    if isinstance(transaction, Transfer):
+        return 0, False, transaction.settle_by_ms or None
+    if isinstance(transaction, Instruction):
+        for_customer = bool(transaction.options & InstructionOption.FOR_CUSTOMER)
+        return transaction.priority, for_customer, transaction.settle_by_ms or None
+    return transaction.priority if isinstance(transaction, Payment) else 0, False, None

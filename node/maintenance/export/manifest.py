@@ -1,0 +1,159 @@
+"""The folder of one exported day, and the manifest that ties it to certified blocks."""
+
+from collections.abc import Sequence
+from datetime import date
+from hashlib import file_digest
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from tallystick.network.proofs.quorum_certificates import Certificate
+from tallystick.network.wire.blocks import Header, Result, link_of
+from tallystick.network.wire.codec import Codec
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
+from tallystick.node.maintenance.export.tables import FORMAT, TABLES, day_of
+from tallystick.node.maintenance.verify.validator_sets import Epochs
+
+MANIFEST_FILE: Final = "manifest.json"
+MANIFEST_BYTES_MAX: Final = 1024 * 1024
+_PREFIX: Final = "day="
+
+
+class Closing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """Proves that a day is complete: the blocks after its last one, up to a certified block."""
+
+    blocks: Annotated[tuple[tuple[Header, Result], ...], Meta(min_length=1)]
+    certificate: Certificate
+
+    @property
+    def day(self) -> date:
+        """The next day that has a block."""
+        return day_of(self.blocks[0][0].time_ms)
+
+    def fault(self, link: bytes, epoch: int, epochs: Epochs) -> str | None:
+        """Return why this does not certify the block with the hash `link`, or None if it does."""
+        for header, result in self.blocks:
+            if header.parent_link != link:
+                return f"block {header.height} does not follow the block before it"
+            link = link_of(header, result)
+        certificate = self.certificate
+        if (certificate.commits, certificate.link, certificate.epoch) != (True, link, epoch):
+            return "its certificate is not for its last block"
+        try:
+            epochs.check(certificate)
+        except Refused as refused:
+            return refused.detail
+        return None
+
+
+CLOSING: Final = Codec(Closing, bytes_max=MANIFEST_BYTES_MAX // 2)
+
+
+class FileSummary(Struct, frozen=True, forbid_unknown_fields=True):
+    """The size and the checksum of one table's file."""
+
+    rows: int
+    sha256: str
+
+
+class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
+    """The contents of `manifest.json`. Bytes are in hex."""
+
+    format: str
+    genesis_hash: str
+    day: date
+    first_height: int
+    last_height: int
+    block_hash: str
+    state_root: str
+    tables: dict[str, FileSummary]
+    closing: str
+    """An encoded `Closing`."""
+
+    def decoded_closing(self) -> Closing:
+        """Raises `Mismatch` if the closing proof is malformed."""
+        try:
+            closing = CLOSING.decode(bytes.fromhex(self.closing))
+            day_of(closing.blocks[0][0].time_ms)
+        except (ValueError, OverflowError, Refused):
+            message = f"{folder_name(self.day)}/{MANIFEST_FILE} has a malformed closing proof"
+            raise Mismatch(Kind.BAD_FILE, message, self.day) from None
+        return closing
+
+    def to_json(self) -> bytes:
+        return msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n"
+
+
+class _Versioned(Struct):
+    format: str
+
+
+def folder_name(day: date) -> str:
+    """Return the name of a day's folder, which is a Hive partition."""
+    return f"{_PREFIX}{day}"
+
+
+def manifest_of(
+    folder: Path, ledger: Ledger, first: int, rows: Sequence[int], closing: Closing
+) -> Manifest:
+    """Return the manifest of the day that has just ended on `ledger`, given its files in `folder`
+    and the number of rows of each table.
+    """
+    files = {}
+    for table, count in zip(TABLES, rows, strict=True):
+        with (folder / table.file_name).open("rb") as file:
+            files[table.name] = FileSummary(count, file_digest(file, "sha256").hexdigest())
+    return Manifest(
+        FORMAT, genesis_hash(ledger.genesis).hex(), day_of(ledger.time_ms), first, ledger.height,
+        ledger.link.hex(), ledger.state.root.hex(), files, CLOSING.encode(closing).hex(),
+    )  # fmt: skip
+
+
+def days_in(export: Path) -> list[date]:
+    """Return the exported days in order. Raises `Mismatch` for any other name that a query for
+    all days would also read.
+    """
+    days = []
+    for path in sorted(export.glob(f"{_PREFIX}*")):
+        try:
+            day = date.fromisoformat(path.name.removeprefix(_PREFIX))
+        except ValueError:
+            day = None
+        if day is None or path.name != folder_name(day):
+            raise Mismatch(Kind.BAD_FILE, f"{path.name!r} does not belong to the export")
+        days.append(day)
+    return days
+
+
+def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:
+    """Read a day's manifest without verifying it.
+
+    Raises `Mismatch` if it is unreadable, and `OperationalError` if it has another format or
+    belongs to another network.
+    """
+    name = f"{folder_name(day)}/{MANIFEST_FILE}"
+    try:
+        with (export / name).open("rb") as file:
+            data = file.read(MANIFEST_BYTES_MAX)
+        if (found := msgspec.json.decode(data, type=_Versioned).format) != FORMAT:
+            raise OperationalError(
+                f"{name} has the format {found!r}, but this release reads {FORMAT!r}"
+            )
+        manifest = msgspec.json.decode(data, type=Manifest)
+    except (FileNotFoundError, NotADirectoryError):
+        raise Mismatch(Kind.BAD_FILE, f"{name} is missing", day) from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise Mismatch(Kind.BAD_FILE, f"{name} is malformed: {error}", day) from None
+    if manifest.genesis_hash != genesis_hash(genesis).hex():
+        raise OperationalError(
+            f"{export / name} belongs to a different network than the genesis file. Use the "
+            "genesis file of the network that it comes from"
+        )
+    if manifest.day != day:
+        raise Mismatch(Kind.BAD_FILE, f"{name} is the manifest of {manifest.day}", day)
+    return manifest

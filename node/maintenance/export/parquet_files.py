@@ -1,0 +1,231 @@
+"""Streams rows into a Parquet file, and compares a Parquet file with the rows it should have.
+
+This is the only module of the export that needs PyArrow.
+"""
+
+from collections import deque
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
+from datetime import date, timedelta
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from tallystick.common.atomic_files import sync_file
+from tallystick.node.maintenance.export.manifest import folder_name
+from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
+from tallystick.node.maintenance.export.tables import EPOCH, FORMAT, Column, Row, Table
+
+BATCH_ROWS: Final = 2_048
+"""Rows that are converted between Python and Arrow at a time."""
+ROW_GROUP_BYTES: Final = 8 * 1024 * 1024
+"""The uncompressed size at which buffered rows are written as a row group."""
+LOOKAHEAD_ROWS: Final = 4_096
+"""How far to search for an expected row, to tell an added row from a dropped one."""
+
+_TYPES: Final = {
+    "bigint": pa.int64(),
+    "varchar": pa.string(),
+    "boolean": pa.bool_(),
+    "timestamp": pa.timestamp("ms"),
+    "date": pa.date32(),
+    "blob": pa.binary(),
+}
+_AS_NUMBER: Final = {"timestamp": pa.int64(), "date": pa.int32()}
+_WITH_STATISTICS: Final = ("height", "block_time", "business_date")
+_UNIQUE: Final = ("digest", "id", "raw", "block_hash", "header", "result", "certificate")
+
+
+def _schema(table: Table) -> Any:
+    fields = [pa.field(each.name, _TYPES[each.type], each.nullable) for each in table.columns]
+    return pa.schema(fields, metadata={"format": FORMAT})
+
+
+class TableWriter:
+    """Writes one table of one day. Methods raise `OSError` if the file cannot be written."""
+
+    def __init__(self, folder: Path, table: Table) -> None:
+        self._path, self._schema, self.rows = folder / table.file_name, _schema(table), 0
+        self._file = self._path.open("wb")
+        self._writer = pq.ParquetWriter(
+            self._file,
+            self._schema,
+            compression="zstd",
+            use_dictionary=[name for name in self._schema.names if name not in _UNIQUE],
+            write_statistics=[name for name in self._schema.names if name in _WITH_STATISTICS],
+        )
+        self._pending: list[Row] = []
+        self._batches: list[Any] = []
+
+    def add(self, rows: Sequence[Row]) -> None:
+        self._pending += rows
+        self.rows += len(rows)
+        if len(self._pending) >= BATCH_ROWS:
+            self._convert()
+            if sum(each.nbytes for each in self._batches) >= ROW_GROUP_BYTES:
+                self._write()
+
+    def _convert(self) -> None:
+        if self._pending:
+            columns = zip(zip(*self._pending, strict=True), self._schema.types, strict=True)
+            arrays = [pa.array(values, type_) for values, type_ in columns]
+            self._batches.append(pa.record_batch(arrays, schema=self._schema))
+            self._pending = []
+
+    def _write(self) -> None:
+        if self._batches:
+            self._writer.write_table(pa.Table.from_batches(self._batches))
+            self._batches = []
+
+    def finish(self) -> None:
+        """Write the remaining rows, and make the file durable."""
+        self._convert()
+        self._write()
+        self.close()
+        sync_file(self._path)
+
+    def close(self) -> None:
+        with closing(self._file):
+            self._writer.close()
+
+
+class TableReader:
+    """Reads one table of one day in order. Methods raise `Mismatch` at the first difference."""
+
+    def __init__(self, export: Path, day: date, table: Table) -> None:
+        self._name, self._day, self._table = f"{folder_name(day)}/{table.file_name}", day, table
+        self._batches = self._read(export / self._name)
+        self._ahead: deque[Row] = deque()
+        self.rows = 0
+        """The number of rows that have been confirmed."""
+
+    def close(self) -> None:
+        self._batches.close()
+
+    def _read(self, path: Path) -> Generator[list[Row], None, None]:
+        try:
+            with path.open("rb") as stream:
+                file = pq.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
+                if not file.schema_arrow.equals(_schema(self._table)):
+                    raise self._bad_file(f"does not have the columns of {FORMAT}")
+                total = 0
+                for group in range(file.num_row_groups):
+                    for rows in self._read_group(file, group):
+                        total += len(rows)
+                        yield rows
+                if total != file.metadata.num_rows:
+                    raise self._bad_file("has a wrong row count in its footer")
+        except FileNotFoundError:
+            raise self._bad_file("is missing") from None
+        except PermissionError:
+            raise
+        except (OSError, pa.ArrowException, UnicodeDecodeError) as error:
+            raise self._bad_file(f"is not a readable Parquet file: {error}") from None
+
+    def _read_group(self, file: Any, group: int) -> Iterator[list[Row]]:
+        """Yield a row group's rows, and check its metadata. A query engine skips row groups by
+        their statistics and Bloom filters, so false ones would hide genuine rows.
+        """
+        columns, metadata = self._table.columns, file.metadata.row_group(group)
+        chunks, nulls = [metadata.column(at) for at in range(len(columns))], [0] * len(columns)
+        if any(getattr(each, "bloom_filter_offset", None) for each in chunks):
+            raise self._bad_file("has a Bloom filter, which an export does not write")
+        for batch in file.iter_batches(BATCH_ROWS, row_groups=[group], use_threads=False):
+            values = [_values(*each) for each in zip(batch.columns, columns, strict=True)]
+            for at, chunk in enumerate(chunks):
+                nulls[at] += batch.column(at).null_count
+                if not _is_within(values[at], chunk.statistics):
+                    raise self._bad_file(f"has false statistics for {columns[at].name}")
+            yield list(zip(*values, strict=True))
+        for column, chunk, count in zip(columns, chunks, nulls, strict=True):
+            claimed = chunk.statistics
+            if claimed is not None and claimed.has_null_count and claimed.null_count != count:
+                raise self._bad_file(f"has false statistics for {column.name}")
+
+    def _bad_file(self, what: str) -> Mismatch:
+        return Mismatch(Kind.BAD_FILE, f"{self._name} {what}", self._day, self._table.name)
+
+    def peek(self, count: int) -> list[Row]:
+        """Return up to `count` of the next rows without consuming them."""
+        while len(self._ahead) < count and (batch := next(self._batches, None)) is not None:
+            self._ahead += batch
+        return list(islice(self._ahead, count))
+
+    def expect(self, rows: Sequence[Row]) -> None:
+        """Consume the next rows, which must equal `rows`."""
+        for expected in rows:
+            if (self._ahead or self.peek(1)) and self._ahead[0] == expected:
+                self._ahead.popleft()
+                self.rows += 1
+            else:
+                raise self._difference(expected)
+
+    def finish(self) -> None:
+        """Check that no rows are left."""
+        if self.peek(1):
+            raise self.added(0)
+
+    def _difference(self, expected: Row) -> Mismatch:
+        ahead, length = self.peek(LOOKAHEAD_ROWS), self._table.key_length
+        if expected in ahead:
+            return self.added(0)
+        if not ahead or ahead[0][:length] != expected[:length]:
+            return self.dropped(0, expected)
+        changes = [
+            f"{column.name} is {_shown(found, column)}, but the certified history has "
+            f"{_shown(true, column)}"
+            for column, found, true in zip(self._table.columns, ahead[0], expected, strict=True)
+            if found != true
+        ]
+        return self.changed(0, "; ".join(changes))
+
+    # In the following, `offset` counts from the next unconsumed row.
+
+    def misplaced(self, offset: int, key: Row) -> Mismatch:
+        """Return the mismatch for a position that does not have the row with this key."""
+        later = self.peek(offset + LOOKAHEAD_ROWS)[offset:]
+        follows = any(row[: len(key)] == key for row in later)
+        return self.added(offset) if follows else self.dropped(offset, key)
+
+    def changed(self, offset: int, what: str) -> Mismatch:
+        return self._at(Kind.CHANGED, offset, self.peek(offset + 1)[-1], f"was changed: {what}")
+
+    def added(self, offset: int) -> Mismatch:
+        what = "was added: the certified history has no such row at this position"
+        return self._at(Kind.ADDED, offset, self.peek(offset + 1)[-1], what)
+
+    def dropped(self, offset: int, key: Row) -> Mismatch:
+        return self._at(Kind.DROPPED, offset, key, "was dropped")
+
+    def _at(self, kind: Kind, offset: int, row: Row, what: str) -> Mismatch:
+        table, number = self._table, self.rows + offset + 1
+        pairs = zip(table.columns[: table.key_length], row, strict=False)
+        key = ", ".join(f"{column.name} {_shown(value, column)}" for column, value in pairs)
+        message = f"{self._name}: row {number} ({key}) {what}"
+        return Mismatch(kind, message, self._day, table.name, number)
+
+
+def _values(array: Any, column: Column) -> list[Any]:
+    number = _AS_NUMBER.get(column.type)
+    return list((array if number is None else array.cast(number)).to_pylist())
+
+
+def _is_within(values: list[Any], statistics: Any) -> bool:
+    """Return whether all values are between the minimum and the maximum that a file claims."""
+    if statistics is None or not statistics.has_min_max:
+        return True
+    raw = [each.encode() if type(each) is str else each for each in values if each is not None]
+    return not raw or bool(statistics.min_raw <= min(raw) and max(raw) <= statistics.max_raw)
+
+
+def _shown(value: Any, column: Column) -> str:
+    """Format a value for a message. It may be forged, so text is escaped and shortened."""
+    if value is None:
+        return "NULL"
+    if column.type == "date" and 0 <= value <= (date.max - EPOCH).days:
+        return str(EPOCH + timedelta(days=value))
+    text = value.hex() if isinstance(value, bytes) else repr(value)
+    return text if len(text) <= 70 else f"{text[:70]}…"

@@ -1,0 +1,96 @@
+"""Tests `tallystick audit export`, `verify` and `query` as commands, on an archive."""
+
+import json
+import shlex
+import shutil
+from contextlib import chdir
+from pathlib import Path
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from tallystick.cli.audit import extra, query
+from tallystick.cli.audit.commands import audit_app
+from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.node.core.ledger import schema
+from tallystick.node.maintenance.prune.archive import Archive
+from tests.unit.node.maintenance.export.histories import FIRST, THIRD, Story, certified, forge
+from tests.vectors.levels.play import genesis
+
+EXPORT = f"export --genesis genesis.json --through {THIRD}"
+
+
+def audit(folder: Path, words: str) -> tuple[int, str]:
+    with chdir(folder):
+        result = CliRunner().invoke(audit_app, shlex.split(words), catch_exceptions=False)
+    return result.exit_code, result.output
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder, records = tmp_path_factory.mktemp("audit"), certified(Story().play)
+    rows = [(schema.at_height(schema.BLOCK, each.header.height), msgspec.msgpack.encode(each)) for each in records]  # fmt: skip
+    for name, first, last in (("archive", 1, len(rows)), ("short", 1, 12), ("late", 13, len(rows))):
+        Archive(folder / name, ()).keep(first, last, rows[first - 1 : last])
+    other = msgspec.structs.replace(genesis(), name="other")
+    (folder / "genesis.json").write_bytes(genesis_to_json(genesis()))
+    (folder / "other.json").write_bytes(genesis_to_json(other))
+    (folder / "query.sql").write_text("SELECT 'é' AS word\r\n", encoding="utf-16")
+    code, output = audit(folder, f"{EXPORT} archive --to out")
+    assert (code, f"{THIRD}: blocks " in output, "days written: 3" in output) == (0, True, True)
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        (f"{EXPORT} archive --to out", 0, "days written: 0"),
+        (f"{EXPORT} short --to a", 3, "the source ends early, at block 12"),
+        (f"{EXPORT} late --to b", 3, "blocks 1 to 12 are missing"),
+        (f"{EXPORT} late short --to c", 0, f"complete through {THIRD}"),
+        (f"{EXPORT} archive --to genesis.json", 1, "genesis.json: File exists"),
+        (f"{EXPORT} --to d --node https://127.0.0.1:1", 1, "requires --token"),
+        ("export archive --to d --genesis other.json", 1, "belongs to a different network"),
+        ("export archive --to d --genesis genesis.json --through 2999-01-01", 1, "has not ended"),
+        ("verify out --genesis genesis.json", 0, "later days may have been removed"),
+        ("verify out --genesis genesis.json --through 2024-10-09", 3, "2024-10-07 to 2024-10-09 are"),
+        ("verify out --genesis other.json", 1, "belongs to a different network"),
+        ("verify archive --genesis genesis.json", 1, "does not contain an exported day"),
+        ("query out 'SELECT max(day) FROM blocks' --json", 0, f'"{THIRD}"'),
+        ("query out --file query.sql", 0, "word\né"),
+        ("query out 'SELECT nothing FROM payments'", 1, "nothing"),
+        ("query out ' '", 1, "the query is empty"),
+        ("query out 'FROM range(4)'", 1, "more than 3 rows"),
+        ("query archive 'SELECT 1'", 1, "does not contain an exported day"),
+    ],
+)  # fmt: skip
+def test_a_command_succeeds_or_gives_the_reason(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, words: str, code: int, message: str
+) -> None:
+    monkeypatch.setattr(query, "ROWS_MAX", 3)
+    found, output = audit(folder, words)
+    assert (found, message in output) == (code, True), output
+
+
+def test_the_json_report_locates_an_edited_row(folder: Path) -> None:
+    forged = shutil.copytree(folder / "out", folder / "forged")
+    forge(forged, FIRST, "payments", lambda rows: rows[1].update(moved_minor=1))
+    code, output = audit(folder, "verify forged --genesis genesis.json --json")
+    problem = json.loads(output)["problem"]
+    assert (code, problem["kind"], problem["table"], problem["row"]) == (
+        3,
+        "changed",
+        "payments",
+        2,
+    )
+    assert problem["what"].endswith("moved_minor is 1, but the certified history has 100")
+
+
+@pytest.mark.parametrize("words", ["export --to x", "verify x --genesis y", "query x y"])
+def test_a_missing_extra_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str
+) -> None:
+    monkeypatch.setattr(extra, "find_spec", lambda _: None)
+    code, output = audit(tmp_path, words)
+    assert (code, 'pip install "tallystick[audit]' in output) == (1, True)

@@ -1,0 +1,36 @@
+"""One exported history that the tests in this folder share."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tallystick.node.core.ledger.block_record import BlockRecord
+from tallystick.node.maintenance.export import working_ledger
+from tallystick.node.storage.memory_store import MemoryStore
+from tests.unit.node.maintenance.export.histories import Source, Story, certified, export
+
+
+@pytest.fixture(scope="session")
+def story() -> Story:
+    return Story()
+
+
+@pytest.fixture(scope="session")
+def records(story: Story) -> list[BlockRecord]:
+    return certified(story.play)
+
+
+@pytest.fixture(scope="session")
+def original(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the story's export, in a folder whose name needs quoting in SQL and in globs."""
+    folder = tmp_path_factory.mktemp("audit") / "the bank's [2024] export"
+    export(folder, Source(records))
+    return folder
+
+
+@pytest.fixture
+def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a copy of the export. Temporary ledgers are kept in memory, which is faster."""
+    monkeypatch.setattr(working_ledger, "scratch_in", lambda _: MemoryStore())
+    return shutil.copytree(original, tmp_path / "export")
