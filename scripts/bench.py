@@ -16,6 +16,7 @@ from benches import (
     controls,
     disk,
     endurance,
+    export,
     finality,
     fraud,
     growth,
@@ -109,6 +110,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         "disk and memory use of pruning validators under sustained full load",
         endurance.main,
     ),
+    "export": ("Parquet export and verification: rate, memory and size", export.main),
     "replay": ("parallel re-execution, compared with ledger verify", replay.main),
 }
 DEFAULT_BENCH = "settling"

@@ -74,7 +74,7 @@ DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] =
         services.play,
     ),
     "audit": (
-        "replay a month of history on Ray while a worker is killed",
+        "export a month to Parquet, query and verify it, and replay it on Ray",
         audit.play,
     ),
 }

@@ -41,6 +41,8 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
     if name == "audit":  # it starts no validators
         assert json.loads(facts.read_text())["replay"] == {"sound": True, "worker_killed": True}
+        exported = {"answers": 3, "sound": True, "edit_caught": True}
+        assert json.loads(facts.read_text())["export"] == exported
         return
     roots = json.loads(facts.read_text())["state_roots"]
     assert (len(roots), len(set(roots.values()))) == (5, 1)

@@ -122,6 +122,7 @@ def audit(installed: Installation, network: RunningNetwork) -> None:
     parquet(installed, network)
     installed.python("import duckdb; assert duckdb.sql(\"from 'payments.parquet'\").fetchall()")
     installed.import_all("cli.audit")
+    installed.import_all("node.maintenance.export")
 
 
 def ray(installed: Installation, _: RunningNetwork) -> None:
