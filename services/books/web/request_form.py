@@ -69,7 +69,7 @@ async def make(visit: PageRequest) -> web.StreamResponse:
     typed = split_typed_data(made.chain, made.asset, shares, made.commitment)
     return visit.page(
         "split_sign.html",
-        request=made,
+        made=made,
         unsigned=msgpack.encode(made).hex(),
         typed=json.encode(json_safe_typed_data(typed)).decode(),
         chain=hex(made.chain),
