@@ -27,9 +27,11 @@ root = pathlib.Path(tallystick.__file__).parent
 for package in sys.argv[1:]:
     files = sorted(root.joinpath(*package.split(".")).rglob("*.py"))
     assert files, package
+    # These parts of the node need an extra, whose scenario imports them.
+    skipped = {"export", "ray_workers"} if package == "node.maintenance" else set()
     for file in files:
         parts = file.relative_to(root).with_suffix("").parts
-        if "migrations" not in parts and parts[-1] != "__main__":
+        if not {"migrations", *skipped} & set(parts) and parts[-1] != "__main__":
             importlib.import_module(".".join(("tallystick", *parts)).removesuffix(".__init__"))
 """
 
