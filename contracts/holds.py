@@ -43,7 +43,6 @@ from tallystick.network.proofs.hold_records import (
     waiting_key,
 )
 from tallystick.network.proofs.receipts import Cause, Finding, Status
-from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import broken, present
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -78,7 +77,7 @@ def hold_for_review(
 def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     """Hold a funded payment and reserve its funds, or reject it with TOO_MANY_WAITING."""
     name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
-    if debtor.began - debtor.ended >= bounds.WAITING_MAX:
+    if not working.may_reserve(name, debtor):
         return rejected(RejectReason.TOO_MANY_WAITING)
     debtor.set_balance(code, debtor.balance(code) - amount_minor)
     debtor.began += 1

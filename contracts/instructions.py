@@ -21,7 +21,6 @@ from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import FINDINGS_MAX
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -137,7 +136,7 @@ def _reserve(
     attempts: Mapping[str, Attempt],
     state: PendingState,
 ) -> Decision:
-    if debtor.began - debtor.ended >= bounds.WAITING_MAX:
+    if not working.may_reserve(wish.account, debtor):
         return rejected(RejectReason.TOO_MANY_WAITING)
     for asset, attempt in attempts.items():
         profile = working.controls.full_profile(wish.account, asset)

@@ -24,6 +24,7 @@ from tallystick.network.proofs.pending_records import (
     PENDING_RECORD,
     PendingRecord,
     PendingState,
+    approval_key,
     deal_key,
     pending_key,
 )
@@ -145,13 +146,15 @@ def _end(
     until_ms = working.time_ms + working.id_reserved_ms
     due = schedule(working, until_ms, key)
     unschedule(working, record.due)
-    marker = replace(record, state=0, reserved=(), instruction=b"", approvals=(), reason=reason)
+    marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
     marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
     working.written[key] = PENDING_RECORD.encode(marker)
-    if record.state == PendingState.COUNTERPARTY:
+    payer = present(working.accounts[instruction.account], "a pending instruction has no payer")
+    if record.state == PendingState.REVIEW:
+        working.delete(approval_key(record.digest, payer.seed))
+    elif record.state == PendingState.COUNTERPARTY:
         working.delete(deal_key(instruction))
     elif record.state == PendingState.QUEUED:
-        payer = present(working.accounts[instruction.account], "a queued payment has no payer")
         queue = working.queues.edit(payer.participant, instruction.legs[0].asset)
         queue.remove(instruction.account, instruction.id)
     digest, raw = TxDigest(record.digest), record.instruction

@@ -167,8 +167,8 @@ _LEVEL_5: Final = replace(
     _LEVEL_4,
     number=5,
     kinds=(*_LEVEL_4.kinds, (18, "instruction"), (19, "resolve"), (20, "redeem")),
-    records=(*_LEVEL_4.records, ("deal", 1), ("pending", 1)),
-    golden="b7ff67cfb62a13610f02f67a6210d6c8f77dc2acba85c08bee161400c974f836",
+    records=(*_LEVEL_4.records, ("approval", 1), ("deal", 1), ("pending", 1)),
+    golden="cbc6973608e19fcfa980d7809efaa105273efe90ec655da4f722622373f0a881",
     instructions=True,
 )
 
@@ -177,7 +177,7 @@ _LEVEL_6: Final = replace(
     number=6,
     kinds=(*_LEVEL_5.kinds, (21, "manage_queue"), (22, "set_calendar"), (23, "extend_day")),
     records=(*_LEVEL_5.records, ("calendar", 1), ("netting", 1), ("queue", 1), ("queues", 1)),
-    golden="b4d9fd05f6f535f5afb5ca76d6dcde24989c374377b8665e9d062ff72a12b153",
+    golden="d54962f5eca4887d1c286438796e422930398e333d045d0b1fad26fd98510b81",
     queues=True,
 )
 

@@ -6,7 +6,7 @@ operation on one payment takes constant time.
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import chain
 from typing import Final
 
@@ -17,10 +17,15 @@ from tallystick.network.proofs.business_calendar import (
     calendar_key,
 )
 from tallystick.network.proofs.queue_records import (
+    NETTING_RECORD,
     NEVER_MS,
     QUEUE_RECORD,
+    QUEUED_ASSETS,
+    QUEUED_ASSETS_KEY,
+    NettingRecord,
     QueuedDebtor,
     QueueEntry,
+    netting_key,
     queue_key,
 )
 from tallystick.network.wire import bounds
@@ -35,6 +40,8 @@ class BankQueue:
 
     def __init__(self, entries: Sequence[QueueEntry], time_ms: int) -> None:
         self._time_ms = time_ms
+        self.growth = 0
+        """The payments that this block has added, less those that it has removed."""
         self._lanes: list[OrderedDict[bytes, QueueEntry]] = [OrderedDict() for _ in Priority]
         self._payments: Counter[bytes] = Counter([entry.debtor for entry in entries])
         self._due: Counter[tuple[bytes, int]] = Counter(
@@ -89,6 +96,7 @@ class BankQueue:
 
     def _count(self, entry: QueueEntry, change: int) -> None:
         self._payments[entry.debtor] += change
+        self.growth += change
         if entry.priority and self._is_due(entry):
             self._due[entry.debtor, entry.priority] += change
 
@@ -106,6 +114,7 @@ class QueueBook:
         self._opened: dict[tuple[int, str], BankQueue] = {}
         self.changed: dict[str, set[int]] = {}
         """The banks whose queue has changed, by asset code."""
+        self._added: Counter[bytes] = Counter()
         self.calendars: dict[str, CalendarRecord] = {}
         """The calendars that this block has changed, by asset code."""
 
@@ -130,6 +139,34 @@ class QueueBook:
         self.changed.setdefault(asset, set()).add(bank)
         return self.view(bank, asset)
 
+    def has_room(self, bank: int, asset: str, debtor: bytes) -> bool:
+        """Return whether an account of the bank can queue one more payment."""
+        edited = [code for code, banks in self.changed.items() if bank in banks]
+        total = self._in_parent[bank] + sum([self._opened[bank, code].growth for code in edited])
+        return total < bounds.BANK_QUEUED_MAX and self.view(bank, asset).has_room(debtor)
+
+    def enqueue(self, bank: int, asset: str, entry: QueueEntry) -> None:
+        """Add a new payment to a queue that has room for it."""
+        self.edit(bank, asset).add(entry)
+        self._added[entry.debtor] += 1
+
+    def queued_by(self, debtor: bytes) -> int:
+        """Return the number of an account's queued payments, including those that this block has
+        ended, which `Account.ended` does not count yet either.
+        """
+        return self._in_parent[debtor] + self._added[debtor]
+
+    @cached_property
+    def _in_parent(self) -> Counter[int | bytes]:
+        """The number of queued payments in all assets before the block, by bank and by account."""
+        listed, counts = self._read(QUEUED_ASSETS_KEY), Counter[int | bytes]()
+        for asset in () if listed is None else QUEUED_ASSETS.decode_own(listed).assets:
+            value = present(self._read(netting_key(asset)), "a queued asset has no schedule")
+            for row in netting_record_in(value).debtors:
+                counts[row.bank] += row.payments
+                counts[row.account] += row.payments
+        return counts
+
     def calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar, or `NO_CALENDAR`."""
         return self.calendars.get(asset) or _calendar_in(self._read(calendar_key(asset)))
@@ -144,6 +181,12 @@ class QueueBook:
             wake_ms = min([overdue_ms, *(each for each in starts if each > now_ms)])
             rows.append(QueuedDebtor(bank, name, len(own), min(starts), wake_ms))
         return rows
+
+
+@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
+def netting_record_in(value: bytes) -> NettingRecord:
+    """Decode an asset's netting schedule, which most blocks leave unchanged."""
+    return NETTING_RECORD.decode_own(value)
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)

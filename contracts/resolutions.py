@@ -7,20 +7,20 @@ instruction pending.
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.reviewers import approve_release, is_same_customer, may_decide
-from tallystick.contracts.state import Account, WorkingSet
+from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.hold_records import FirstApproval
 from tallystick.network.proofs.pending_records import (
-    PENDING_RECORD,
+    APPROVAL_RECORD,
+    ApprovalRecord,
     PendingRecord,
     PendingState,
+    approval_key,
     pending_key,
 )
 from tallystick.network.proofs.receipts import Cause
@@ -126,14 +126,17 @@ def _release(
 
     As for a held `Payment`, the decision settles even if the instruction is then rejected.
     """
-    key, record, instruction = found
+    _, record, instruction = found
     if record.state != PendingState.REVIEW:
         return _NOT_PENDING
-    result = approve_release(working, wish, sender, instruction, record.reserved, record.approvals)
+    key = approval_key(record.digest, payer.seed)
+    stored = decode_record(APPROVAL_RECORD, working.record(key))
+    earlier = () if stored is None else (stored.approval,)
+    result = approve_release(working, wish, sender, instruction, record.reserved, earlier)
     if isinstance(result, Decision):
         return result
     if isinstance(result, FirstApproval):
-        working.written[key] = PENDING_RECORD.encode(replace(record, approvals=(result,)))
+        working.written[key] = APPROVAL_RECORD.encode(ApprovalRecord(1, result))
         return outcomes.SETTLED
     moved, due = instruction.own_amounts, pending.credits_of(instruction.legs)
     if not meets_threshold(payer, instruction.witnesses):

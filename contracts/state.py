@@ -528,6 +528,14 @@ class WorkingSet:
         self.accounts[name] = self.changed[name] = account
         self.rekeyed.append(name)
 
+    def may_reserve(self, name: bytes, account: Account) -> bool:
+        """Return whether one more of the account's payments can be held or reserve funds.
+
+        Queued payments do not count, or a full queue would prevent the deal that funds it.
+        """
+        excess = account.began - account.ended - bounds.WAITING_MAX
+        return excess < 0 or (self.level.queues and excess < self.queues.queued_by(name))
+
     def participant(self, number: int) -> Participant:
         """Return the record of a participant that is known to exist."""
         found = self.participants.get(number)

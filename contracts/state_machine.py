@@ -336,7 +336,7 @@ def execute_block(state: StateReader, block: BlockInput) -> BlockResult:
         next_members=None if working.membership is None else working.membership.voting(),
         rekeyed=tuple(working.rekeyed),
         ended=tuple(ended),
-        passes=passes,
+        passes=tuple(passes),
     )
     check_records(records, level_in(records[LEVEL_KEY]) if LEVEL_KEY in records else working.level)
     interim = [

@@ -49,18 +49,17 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
-    controlled, own = working.level.controls, None
+    controlled, deferred_minor = working.level.controls, 0
     if controlled:
-        # Building a profile starts its counters, so the order of these lookups affects the state.
-        profiles = working.controls.profiles
-        own = profiles[transaction.account, code]
-        first = own or profiles[transaction.creditor, code]
-        if first is not None and first.is_active:
+        unchecked = working.controls.unchecked
+        own_minor = unchecked[transaction.account, code]
+        if own_minor is None or unchecked[transaction.creditor, code] is None:
             return _pay_under_controls(working, transaction, debtor)
+        deferred_minor = own_minor
 
     hour = working.hour
     window = debtor.window(code) or Window(hour, 0, 0)
-    sent_minor = window.sent_minor(hour) + (0 if own is None else own.deferred_minor())
+    sent_minor = window.sent_minor(hour) + deferred_minor
     limits = working.rules.get((code, debtor.tier), NO_LIMITS)
     findings, reason = working.judge(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
@@ -76,8 +75,6 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     balance_minor = debtor.balance(code)
     if balance_minor < amount_minor:
         return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
-    if own is not None and (payee := profiles[transaction.creditor, code]) and payee.is_active:
-        return _pay_under_controls(working, transaction, debtor)
 
     debtor.set_balance(code, balance_minor - amount_minor)
     debtor.set_window(code, window.with_payment(hour, amount_minor))

@@ -7,7 +7,7 @@ through `LedgerView`, so reports and replays evaluate rows with the same code as
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
@@ -26,17 +26,25 @@ from tallystick.contracts.aml.profile import (
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.network.proofs.control_records import (
     CONTROLS,
+    CONTROLS_RECORD,
     NO_POLICY,
     POLICY_RECORD,
+    Flow,
     IncomingFinding,
     customer_key,
     policy_key,
 )
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import present
-from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.network.wire.transactions.controls import Assessment, Period
+
+T = TypeVar("T")
 
 POLICIES_CACHED: Final = 512
 """The number of decoded pairs of network and bank policy that are kept between blocks."""
+
+_DAY: Final = SPANS[Period.DAY]
+_DEFERRED: Final = int(Flow.DEFERRED)
 
 
 class AccountFacts(Protocol):
@@ -102,14 +110,14 @@ def policy_of(network: bytes | None, bank: bytes | None) -> Policy:
     return Policy(tiers, tuple(sorted(rings)))
 
 
-class _Profiles(dict[tuple[bytes, str], Profile | None]):
-    """Profiles by (account id, asset code), built on first use."""
+class _Lazy(dict[tuple[bytes, str], T]):
+    """Values by (account id, asset code), built on first use."""
 
-    def __init__(self, build: Callable[[bytes, str], Profile | None]) -> None:
+    def __init__(self, build: Callable[[bytes, str], T]) -> None:
         super().__init__()
         self._build = build
 
-    def __missing__(self, key: tuple[bytes, str]) -> Profile | None:
+    def __missing__(self, key: tuple[bytes, str]) -> T:
         found = self[key] = self._build(*key)
         return found
 
@@ -122,8 +130,14 @@ class Controls:
     ) -> None:
         """Create the view. `assess` implements `Surroundings.assessment`."""
         self.time_ms = ledger.time_ms
-        self.profiles = _Profiles(self._profile)
-        """None for an account that has no controls in the asset, which is the fast path."""
+        self.profiles = _Lazy(self._profile)
+        """None for an account that has no controls in the asset."""
+        self.unchecked = _Lazy(self._unchecked)
+        """For an account whose payments in the asset nothing checks or counts, the reserved and
+        queued minor units that count towards rule R04. None for any other account.
+
+        Plain payments read only this, which is much cheaper than a profile.
+        """
         self._ledger = ledger
         self._assess = assess
         self._states: dict[bytes, ControlState] = {}
@@ -134,6 +148,7 @@ class Controls:
     def invalidate(self) -> None:
         """Discard all profiles. Call this after changing rows, tiers, links or restrictions."""
         self.profiles.clear()
+        self.unchecked.clear()
         self._policies.clear()
 
     def of_account(self, name: bytes) -> ControlState:
@@ -146,6 +161,7 @@ class Controls:
 
     def full_profile(self, name: bytes, asset: str) -> Profile:
         """Return an account's profile even if it has no controls yet, so as to add some."""
+        self.unchecked.pop((name, asset), None)
         found = self.profiles[name, asset]
         if found is None:
             place = self._account(name).participant, name, asset
@@ -201,19 +217,28 @@ class Controls:
             self.delivered(credit)
         return is_admitted
 
-    def refused_among(self, payments: Sequence[tuple[Credit, bytes]]) -> list[int]:
-        """Return the positions of the (credit, digest) pairs that their payees refuse.
+    def can_refuse(self, name: bytes, asset: str) -> bool:
+        """Return whether a restriction or a row applies to an account's incoming payments."""
+        profile = self.profiles[name, asset]
+        return profile is not None and bool(profile.flags & STOPS_CREDITS or profile.incoming)
 
-        Only the refusals are recorded. `admit` then accepts any of the others, in the same order.
+    def refused_among(self, due: Sequence[Credit]) -> list[int]:
+        """Return the positions of the credits that their payees would refuse, and record nothing.
+
+        `admit` then accepts any of the others, in the same order.
         """
         refused, accepted = [], []
-        for at, (credit, digest) in enumerate(payments):
+        for at, credit in enumerate(due):
             profile = self.profiles[credit.creditor, credit.asset]
-            if profile is None or self._accepts(profile, credit, digest, []):
+            attempt = Attempt(credit.amount_minor, 1, credit.debtor, ZERO)
+            if profile is not None and (
+                profile.flags & STOPS_CREDITS
+                or judge_rows(profile.incoming, attempt).action == REJECT
+            ):
+                refused.append(at)
+            else:
                 self._count(credit, 1)
                 accepted.append(credit)
-            else:
-                refused.append(at)
         for credit in accepted:
             self._count(credit, -1)
         return refused
@@ -274,13 +299,27 @@ class Controls:
             found = self._states[key] = ControlState(self._ledger.record(key))
         return found
 
+    def _policy(self, bank: int, asset: str) -> Policy:
+        record = self._ledger.record
+        policy = policy_of(record(policy_key(None, asset)), record(policy_key(bank, asset)))
+        self._policies[bank, asset] = policy
+        return policy
+
+    def _unchecked(self, name: bytes, asset: str) -> int | None:
+        account = self._ledger.accounts[name] or self._account(name)
+        bank, key = account.participant, CONTROLS + name + account.seed
+        if (self._policies.get((bank, asset)) or self._policy(bank, asset)).tiers[account.tier]:
+            return None
+        if key in self._states:
+            profile = self.profiles[name, asset]
+            return None if profile is None or profile.is_active else profile.deferred_minor()
+        stored = self._ledger.record(key)
+        return 0 if stored is None else _deferred_in(stored, asset, self.time_ms)
+
     def _profile(self, name: bytes, asset: str) -> Profile | None:
         account, record = self._account(name), self._ledger.record
         bank, key = account.participant, CONTROLS + name + account.seed
-        policy = self._policies.get((bank, asset))
-        if policy is None:
-            policy = policy_of(record(policy_key(None, asset)), record(policy_key(bank, asset)))
-            self._policies[bank, asset] = policy
+        policy = self._policies.get((bank, asset)) or self._policy(bank, asset)
         rules = policy.tiers[account.tier]
         if not rules and key not in self._states and record(key) is None:
             return None
@@ -291,3 +330,19 @@ class Controls:
                 customer.start_ring(asset, flow, bucket_ms, self.time_ms)
         rules += rules_in(Source.ACCOUNT, own.limits.get(asset))
         return Profile(self, (bank, name, asset), own, customer, rules)
+
+
+def _deferred_in(stored: bytes, asset: str, time_ms: int) -> int | None:
+    """Return an account's value in `Controls.unchecked`, given its record and no tier rows."""
+    record = CONTROLS_RECORD.decode_own(stored)
+    if record.customer or record.restrictions or record.limits:
+        return None
+    total_minor, oldest = 0, time_ms // _DAY.bucket_ms - _DAY.buckets
+    for ring in record.counters:
+        if ring.asset == asset:
+            for index, amount_minor, _ in ring.buckets:
+                total_minor += amount_minor if index > oldest else 0
+            # An expired ring needs a profile too, which drops it.
+            if ring.flow != _DEFERRED or not total_minor:
+                return None
+    return total_minor

@@ -105,7 +105,7 @@ class RowVerdict(Struct, gc=False):
 class Profile:
     """One account's controls in one asset during a block. Implements `definition.Inputs`."""
 
-    __slots__ = ("_around", "_deferred_before", "_incoming", "_outgoing", "_rules", "asset", "bank", "blocked_minor", "customer", "flags", "is_active", "name", "own", "received", "sent")  # fmt: skip
+    __slots__ = ("_around", "_deferred_before", "_holdings", "_incoming", "_outgoing", "_rules", "asset", "bank", "blocked_minor", "customer", "flags", "is_active", "name", "own", "received", "sent")  # fmt: skip
 
     def __init__(
         self,
@@ -133,6 +133,7 @@ class Profile:
         self.is_active = bool(self.flags or rules or self.sent or self.received)
         """False if nothing checks or counts a payment, as for an account that only reserves."""
         self._deferred_before: int | None = None
+        self._holdings: tuple[Attempt, int] | None = None
 
     @property
     def outgoing(self) -> list[Check]:
@@ -189,10 +190,14 @@ class Profile:
             stored + tally.amount_minor + held.amount_minor + attempt.amount_minor
         )
 
-    def holdings(self, row: LimitRow, payer: bytes) -> tuple[int, bool]:
-        """See `Inputs.holdings`."""
-        names = self.state_of(row).members or (self.name,)
-        return sum(self._around.holdings_of(name, self.asset) for name in names), payer in names
+    def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
+        """See `Inputs.holdings`. A customer's accounts are read once for all rows of a payment."""
+        names, read = self.state_of(row).members, self._around.holdings_of
+        if not names:
+            return read(self.name, self.asset), attempt.counterparty == self.name
+        if self._holdings is None or self._holdings[0] is not attempt:
+            self._holdings = attempt, sum([read(name, self.asset) for name in names])
+        return self._holdings[1], attempt.counterparty in names
 
     def assessment(self, digest: bytes, for_network: bool) -> Assessment:
         """See `Inputs.assessment`."""

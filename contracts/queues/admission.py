@@ -62,7 +62,7 @@ def enqueue(
 ) -> Decision:
     """Queue a payment that has passed the payer's limits, or reject it with QUEUE_FULL."""
     (leg,) = wish.legs
-    if not working.queues.view(debtor.participant, leg.asset).has_room(wish.account):
+    if not working.queues.has_room(debtor.participant, leg.asset, wish.account):
         return rejected(RejectReason.QUEUE_FULL)
     working.controls.full_profile(wish.account, leg.asset).count_deferred(attempt)
     pending.begin(working, wish, debtor, PendingState.QUEUED, reason)
@@ -76,7 +76,7 @@ def enqueue(
         settle_by_ms=wish.settle_by_ms,
         keys=key_fingerprint(debtor),
     )
-    working.queues.edit(debtor.participant, leg.asset).add(entry)
+    working.queues.enqueue(debtor.participant, leg.asset, entry)
     return interim(Status.QUEUED, reason)
 
 

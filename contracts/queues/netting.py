@@ -72,13 +72,6 @@ def choose(funds: Sequence[int], payments: Sequence[Obligation], steps_max: int)
     return Choice(sorted(released | solver.best), steps_max - solver.steps_left, is_final)
 
 
-def covered_part(
-    funds: Sequence[int], payments: Sequence[Obligation], chosen: Iterable[int]
-) -> list[int]:
-    """Return the largest part of `chosen` that is covered and keeps each debtor's order."""
-    return sorted(_keep_order(funds, payments, sorted(chosen))[0])
-
-
 def _queues(payments: Sequence[Obligation], among: Iterable[int]) -> dict[int, list[int]]:
     queues: dict[int, list[int]] = {}
     for at in among:

@@ -5,7 +5,7 @@ The payments that settle are adjacent in the block's outcomes and move their fun
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -28,8 +28,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 _READING_SHARE: Final = 4
 """Reading the queues can take one in this many of a pass's steps."""
-_REPAIR_STEPS: Final = 3
-"""The steps per candidate that are set aside for removing payments that a payee refuses."""
+_PAYEE_STEPS: Final = 3
+"""The steps per candidate that are set aside for checking its payee."""
 
 
 class NettingPass:
@@ -54,6 +54,10 @@ class NettingPass:
             depths[row.bank] += row.payments
         self.reading = banks_to_read(depths, record.next_bank, steps_max // _READING_SHARE)
         self.steps = self.reading.steps
+        self._checks_left = 0
+        """How many more overdue or re-keyed payments of the current bank the pass can check."""
+        self.has_backlog = False
+        """Whether it has left such payments to a later pass."""
         self.settled = 0
         self.rounds = 1
         """The rounds that it takes until every payment has been a candidate."""
@@ -62,37 +66,60 @@ class NettingPass:
 
     def net(self, due_ms: int) -> None:
         """Settle a set of the payments that were due at `due_ms`."""
-        queues = [each for bank in self.reading.banks for each in self._due(bank, due_ms)]
+        banks, floor, queues = self.reading.banks, self._room // 2, []
+        for served, bank in enumerate(banks):
+            # Without these shares, a bank could use up every pass by changing its keys.
+            self._checks_left = -((floor - self._room) // (len(banks) - served))
+            queues += self._due(bank, due_ms)
         steps_left = max(0, self._steps_max - self.steps)
-        candidates_max = min(self._room, steps_left // (STEPS_PER_PAYMENT + _REPAIR_STEPS))
+        candidates_max = min(self._room, steps_left // (STEPS_PER_PAYMENT + _PAYEE_STEPS))
         entries, rounds = share_out(queues, candidates_max, self._record.round)
         self.rounds = rounds + (not self._reads_all)
         places = {name: at for at, name in enumerate(dict.fromkeys(e.debtor for e in entries))}
         funds = [*map(self._spendable_minor, places), 0]
+        certain = self._certain_credits(entries, places)
         payments = [
             Obligation(
                 places[e.debtor],
-                places.get(e.creditor, len(places)),
+                places[e.creditor] if at in certain else len(places),
                 e.amount_minor,
                 e.priority > 0,
             )
-            for e in entries
+            for at, e in enumerate(entries)
         ]
-        choice = netting.choose(funds, payments, steps_left - _REPAIR_STEPS * len(entries))
+        choice = netting.choose(funds, payments, steps_left - _PAYEE_STEPS * len(entries))
         self.steps += choice.steps
         self.is_final &= choice.is_final and rounds == 1
-        chosen = choice.payments
-        found = {at: self._pending(entries[at]) for at in chosen}
-        refused = self._working.controls.refused_among(
-            [(self._credit(entries[at]), found[at].record.digest) for at in chosen]
-        )
-        if refused:
-            for at in refused:
-                self._reject(found.pop(chosen[at]), Cause.FUNDED, RejectReason.DECLINED)
-            self.steps += _REPAIR_STEPS * len(chosen)
-            self.is_final = False
-            chosen = netting.covered_part(funds, payments, found)
-        self._settle([(entries[at], found[at]) for at in chosen])
+        found = {at: self._pending(entries[at]) for at in choice.payments}
+        # The certain credits come first, so that no other payment uses up their payees' limits.
+        for at in sorted(found, key=lambda at: at not in certain):
+            entry, digest = entries[at], found[at].record.digest
+            if self._working.controls.admit([self._credit(entry)], digest):
+                self.is_final &= at in certain or entry.creditor not in places
+            else:
+                invariant(at not in certain, "a payee refused a credit that netting counted on")
+                self._reject(found.pop(at), Cause.FUNDED, RejectReason.DECLINED)
+                self.is_final = False
+        for at, each in found.items():
+            pending.settle(self._working, each, Cause.FUNDED, (entries[at].amount_minor,))
+        self.settled = len(found)
+        self._room -= len(found)
+
+    def _certain_credits(
+        self, entries: Sequence[QueueEntry], debtors: Collection[bytes]
+    ) -> set[int]:
+        """Return the positions of the payments to debtors that are accepted whichever ones settle.
+
+        Only these can fund other payments. Otherwise a bank could pay its own restricted account
+        before every pass, and the refusal would unwind the set that was chosen for all banks.
+        """
+        among = [at for at, entry in enumerate(entries) if entry.creditor in debtors]
+        controls = self._working.controls
+        if not any(controls.can_refuse(name, self._asset) for name in debtors):
+            return set(among)
+        self.steps += _PAYEE_STEPS * len(among)
+        refused = controls.refused_among([self._credit(entries[at]) for at in among])
+        return set(among).difference([among[at] for at in refused])
 
     def reject_leftovers(self, closed_ms: int) -> None:
         """Reject the payments that were due before the close at `closed_ms`."""
@@ -108,14 +135,18 @@ class NettingPass:
         working, queues = self._working, []
         entries, now_ms = working.queues.entries(bank, self._asset), working.time_ms
         for name in sorted({entry.debtor for entry in entries}):
-            keys = key_fingerprint(self._account(name))
-            due = [
-                entry
-                for entry in entries
-                if entry.debtor == name
-                and ((entry.keys == keys and now_ms <= entry.settle_by_ms) or self._keeps(entry))
-                and entry.from_ms <= due_ms
-            ]
+            keys, due = key_fingerprint(self._account(name)), []
+            for entry in [each for each in entries if each.debtor == name]:
+                if entry.keys != keys or entry.settle_by_ms < now_ms:
+                    if not self._checks_left:
+                        self.has_backlog = True
+                        if entry.settle_by_ms < now_ms:
+                            continue
+                        break  # later payments must not overtake this one
+                    if not self._keeps(entry):
+                        continue
+                if entry.from_ms <= due_ms:
+                    due.append(entry)
             balance_minor = self._account(name).balance(self._asset)
             if due and not is_debit_stopped(working, name, self._asset, balance_minor, False):
                 queues.append(due)
@@ -123,9 +154,7 @@ class NettingPass:
 
     def _keeps(self, entry: QueueEntry) -> bool:
         """Check a payment that is overdue or whose debtor has new keys, and end it if necessary."""
-        if not self._room:
-            self.is_final = False
-            return False
+        self._checks_left -= 1
         found, debtor = self._pending(entry), self._account(entry.debtor)
         if entry.settle_by_ms < self._working.time_ms:
             self._room -= 1
@@ -139,14 +168,6 @@ class NettingPass:
         checked = replace(entry, keys=key_fingerprint(debtor))
         self._working.queues.edit(debtor.participant, self._asset).update(checked)
         return True
-
-    def _settle(self, chosen: Sequence[tuple[QueueEntry, Pending]]) -> None:
-        for entry, found in chosen:
-            admitted = self._working.controls.admit([self._credit(entry)], found.record.digest)
-            invariant(admitted, "a payee refused a part of a set of payments that it had accepted")
-            pending.settle(self._working, found, Cause.FUNDED, (entry.amount_minor,))
-        self.settled = len(chosen)
-        self._room -= len(chosen)
 
     def _reject(self, found: Pending, cause: Cause, reason: RejectReason) -> None:
         self._room -= 1

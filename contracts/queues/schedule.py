@@ -6,11 +6,11 @@ the close of a business day: every asset that closes gets its last netting in th
 they share the budget.
 """
 
-from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
 
+from tallystick.contracts.queue_book import netting_record_in
 from tallystick.contracts.queues.netting_pass import NettingPass
 from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
@@ -25,7 +25,6 @@ from tallystick.network.proofs.queue_records import (
     netting_key,
     queue_key,
 )
-from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Restrict, Seize
 
 STEPS_MIN: Final = 4_000
@@ -34,12 +33,15 @@ STEPS_MIN: Final = 4_000
 IDLE_PAUSE_MS: Final = 1_000
 """The pause after a pass that settled nothing."""
 
+PAUSE_MS_MAX: Final = 2_000
+"""The longest pause. It takes about 30 full queues to reach it."""
+
 STEPS_PER_PAUSE_MS: Final = 100
-"""After any other pass, the pause is about ten times its duration, up to `IDLE_PAUSE_MS`.
+"""After any other pass, the pause is about ten times its duration, up to `PAUSE_MS_MAX`.
 Otherwise a bank could force a full pass in every block by letting one cent settle.
 """
 
-REWRITE_STEPS: Final = 4
+REWRITE_STEPS: Final = 6
 """What each payment in a queue that is written back adds to a pass's duration."""
 
 _RESTRICTING: Final = frozenset((Restrict, Seize))
@@ -72,18 +74,15 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     return reports
 
 
-@lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def _record_in(value: bytes) -> NettingRecord:
-    return NETTING_RECORD.decode_own(value)
-
-
 def _observe(working: WorkingSet, asset: str, restricts: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
     value, now_ms = working.record(netting_key(asset)), working.time_ms
     if value is None:
-        record = NettingRecord(1, (), working.queues.calendar(asset).last_close_ms(now_ms))
+        # An asset whose queues were empty waits behind those that are already due.
+        closed_ms = working.queues.calendar(asset).last_close_ms(now_ms)
+        record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
-        record = _record_in(value)
+        record = netting_record_in(value)
     if asset in working.queues.changed:
         record = _summarized(working, asset, record, working.queues.changed[asset])
     elif not restricts and not any(
@@ -148,8 +147,8 @@ def _run(
     after = replace(
         _summarized(working, asset, record, stale),
         closed_ms=close_ms,
-        is_due=is_closing or (not run.is_final and quiet_rounds < run.rounds),
-        not_before_ms=now_ms + (min(pause_ms, IDLE_PAUSE_MS) if run.settled else IDLE_PAUSE_MS),
+        is_due=is_closing or run.has_backlog or (not run.is_final and quiet_rounds < run.rounds),
+        not_before_ms=now_ms + (min(pause_ms, PAUSE_MS_MAX) if run.settled else IDLE_PAUSE_MS),
         next_bank=run.reading.next_bank,
         round=record.round + run.reading.ends_round,
         quiet_rounds=quiet_rounds,

@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
 )
 
 PENDING: Final = b"pending/"
+APPROVAL: Final = b"approval/"
 DEAL: Final = b"deal/"
 DUE: Final = b"due/"
 DUE_MARK_KEY: Final = b"due"
@@ -67,7 +68,16 @@ class PendingRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=
     capturer: Bytes20
     reason: Annotated[int, Meta(ge=0, lt=65536)]
     """The reason of the latest outcome, or 0 if the instruction settled."""
-    approvals: Annotated[tuple[FirstApproval, ...], Meta(max_length=1)] = ()
+
+
+class ApprovalRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The first of two approvals of a held instruction.
+
+    It is separate from the `PendingRecord`, which the payer can read.
+    """
+
+    format: Literal[1]
+    approval: FirstApproval
 
 
 class DealRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -101,6 +111,7 @@ class DueSlot(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 PENDING_RECORD: Final = Codec(PendingRecord, bytes_max=bounds.TRANSACTION_BYTES_MAX + 2_048)
+APPROVAL_RECORD: Final = Codec(ApprovalRecord, bytes_max=1_024)
 DEAL_RECORD: Final = Codec(DealRecord, bytes_max=160)
 DUE_MARK: Final = Codec(DueMark, bytes_max=32)
 DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
@@ -109,6 +120,14 @@ DUE_SLOT: Final = Codec(DueSlot, bytes_max=32)
 def pending_key(bank: int, account: bytes, id_: bytes) -> bytes:
     """Return the state key of a pending instruction, given its payer's bank, payer and id."""
     return PENDING + bank.to_bytes(4, "big") + account + id_
+
+
+def approval_key(digest: bytes, seed: bytes) -> bytes:
+    """Return the state key of an instruction's first approval, given the payer's secret seed.
+
+    The seed keeps a proof of a neighbouring record from revealing that the approval exists.
+    """
+    return APPROVAL + digest + seed
 
 
 def deal_key(instruction: Instruction) -> bytes:

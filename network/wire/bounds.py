@@ -32,7 +32,10 @@ DECIDERS_MAX = 16
 """The maximum number of reviewers that a bank can appoint in addition to its root account."""
 
 WAITING_MAX = 1_000
-"""The maximum number of held payments that one account can have at a time."""
+"""The maximum number of held payments that one account can have at a time.
+
+Queued payments do not count.
+"""
 
 LEGS_MAX = 16
 """The maximum number of amounts (legs) that one transaction moves atomically."""
@@ -42,6 +45,12 @@ PENDING_MS_MAX = 30 * 86_400_000
 
 QUEUE_PAYMENTS_MAX = 1_000
 """The maximum payments in one bank's queue for one asset. A full queue's record has 115 kB."""
+
+BANK_QUEUED_MAX = 4_000
+"""The maximum queued payments of one bank in all assets.
+
+A block rewrites every queue that it changes, so this limits the work that one bank can cause.
+"""
 
 QUEUE_ACCOUNTS_MAX = 4
 """The maximum accounts with payments in one queue: the root account, the bank's settlement account

@@ -143,6 +143,7 @@ class RejectReason(ReasonFields):
     RAISE_NOT_ALONE = refusal(
         42, "RAISE_NOT_ALONE", "A protocol upgrade must be the only transaction in its block."
     )
+    WRONG_SHARD = refusal(43, "WRONG_SHARD", "Another instance of the books service has this data.")
 
     UNKNOWN_ACCOUNT = outcome(100, "UNKNOWN_ACCOUNT", "The sending account does not exist.")
     WRONG_KEYS = outcome(
@@ -441,8 +442,8 @@ class RejectReason(ReasonFields):
     QUEUE_FULL = outcome(
         242,
         "QUEUE_FULL",
-        "The bank's queue for this asset is full (1,000 payments, from at most 4 accounts). Add "
-        "funds or cancel queued payments, then pay again with a new id.",
+        "The bank's queue is full (1,000 payments per asset from at most 4 accounts, or 4,000 in "
+        "all assets). Add funds or cancel queued payments, then pay again with a new id.",
     )
     AFTER_CUSTOMER_CUTOFF = outcome(
         243,

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, cast
 
 from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.rule_outcome import HOLD, REPORT
+from tallystick.contracts.deadlines import id_reserved_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, level_in
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
 from tallystick.contracts.upgrade import records_of
@@ -58,6 +59,8 @@ class Settling(Actions):
         self.over: list[Instruction] = []
         self.later: list[tuple[int, bytes]] = []
         """Signed transactions to send later, each with its earliest send time."""
+        self.unretried: dict[bytes, int] = {}
+        """For each pending instruction, when only its state record keeps its id in use."""
         self.pending_ms = 0
         self._view: Ledger
         """The possibly stale ledger on which the current move is based."""
@@ -75,14 +78,21 @@ class Settling(Actions):
         self.holds.on_outcome(height, transaction, outcome)
         if isinstance(transaction, Instruction) and not outcome.final:
             self.pending[outcome.digest] = transaction
+            reserved_ms = id_reserved_ms(self.world.genesis.parameters)
+            self.unretried[outcome.digest] = self.now_ms + reserved_ms
         elif isinstance(transaction, Instruction) and outcome.cause:
             self.over.append(self.pending.pop(outcome.digest))
+            self.unretried.pop(outcome.digest, None)
 
     def make(self) -> bytes | None:
         """Return a transaction, or None to let the client generate a different kind."""
         if self.later and min(self.later)[0] <= self.now_ms:
             self.later.sort()
             return self.later.pop(0)[1]
+        aged = next((each for each, at_ms in self.unretried.items() if at_ms < self.now_ms), None)
+        if aged is not None:
+            del self.unretried[aged]
+            return encode(self._retry(self.pending[aged]))
         ledgers = [host.core.ledger for host in self.world.honest if host.core is not None]
         if not ledgers or self.draw.random() < (0.3 if self._customers() else 0.8):
             return self.holds.make()
@@ -229,10 +239,11 @@ class Settling(Actions):
 
     def retry_with_same_id(self) -> list[Transaction]:
         target = self._some_instruction()
-        if target is None:
-            return []
+        return [] if target is None else [self._retry(target)]
+
+    def _retry(self, target: Instruction) -> Transaction:
         leg = target.own_legs[0]
-        return [self.transfer(leg.debtor, leg.creditor, leg.amount_minor, id=target.id)]
+        return self.transfer(leg.debtor, leg.creditor, leg.amount_minor, id=target.id)
 
     def redeem(self) -> list[Transaction]:
         return [self.sign(Redeem, self._root(0), asset="USD", amount_minor=self._amount())]

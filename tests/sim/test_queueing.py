@@ -17,7 +17,7 @@ CASES = {
     "ManageQueue SETTLED",
     "SetCalendar SETTLED",
 }
-RICH = 8, 10
+RICH = (2, 9)
 """The offsets of PBFT seeds that cover every case together."""
 
 

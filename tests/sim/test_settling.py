@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from tallystick.contracts import clearance
+from tallystick.contracts import clearance, state_machine
 from tallystick.contracts.aml import profile
 from tests.sim.plan import SETTLING_FROM, Engine
 from tests.sim.run import run_seed
@@ -56,3 +56,10 @@ def test_a_planted_bug_is_found(
 ) -> None:
     monkeypatch.setattr(module, name, planted)
     assert str(run_seed(SETTLING_FROM + 20, engine="raft").violation) == f"I10: {message}"
+
+
+@pytest.mark.slow
+def test_a_pending_id_that_becomes_free_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_machine, "record_at", lambda *_: None)
+    violation = run_seed(SETTLING_FROM + 4, engine="raft").violation
+    assert str(violation).startswith("I8: the id of a pending instruction was used again")

@@ -13,7 +13,7 @@ from tallystick.network.wire.transactions.controls import LimitRow
 
 def _balance(inputs: Inputs, row: LimitRow, _: bool) -> Observer:
     def after(attempt: Attempt) -> int:
-        held_minor, is_internal = inputs.holdings(row, attempt.counterparty)
+        held_minor, is_internal = inputs.holdings(row, attempt)
         return held_minor if is_internal else held_minor + attempt.amount_minor
 
     return after

@@ -41,9 +41,9 @@ class Inputs(Protocol):
         minor units, or as the number of payments.
         """
 
-    def holdings(self, row: LimitRow, payer: bytes) -> tuple[int, bool]:
+    def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
         """Return the available and reserved funds of the row's account or customer, and whether
-        `payer` is one of those accounts.
+        the payer is one of those accounts.
         """
 
     def assessment(self, digest: bytes, for_network: bool) -> Assessment:

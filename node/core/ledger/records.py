@@ -8,7 +8,6 @@ restore, join or repair.
 
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
-from itertools import islice
 from typing import Final
 
 from tallystick.contracts.aml.measures import MEASURES
@@ -20,20 +19,22 @@ from tallystick.network.proofs.control_records import (
     limit_sets_in,
 )
 from tallystick.network.proofs.hold_records import ATTESTED, WAITING
-from tallystick.network.proofs.pending_records import DEAL, DUE, PENDING
+from tallystick.network.proofs.pending_records import APPROVAL, DEAL, DUE, PENDING
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_records import TIER_KEY
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.key_filter import KeyFilter
 
-RECENT_MAX: Final = 16_384
-"""Maximum number of recently written controls records to cache."""
-RECENT_BYTES_MAX: Final = 2_048
-"""Size of the largest controls record that is cached, which bounds the cache at 32 MB."""
+RECENT_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Memory for recently written controls records: about 100,000 small ones."""
+RECORD_BYTES_MAX: Final = 2_048
+"""Size of the largest controls record that is cached."""
+ENTRY_BYTES: Final = 200
+"""Memory that a cached record takes in addition to its value."""
 
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
-_MANY: Final = WAITING, ATTESTED, PENDING, DEAL, DUE, TIER_KEY
+_MANY: Final = WAITING, ATTESTED, PENDING, APPROVAL, DEAL, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
@@ -43,7 +44,7 @@ _WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 class Records:
     """Cached read access to the certified state records of one ledger."""
 
-    __slots__ = ("_filter", "_map", "_recent", "_row", "cached", "may_need_assessments")
+    __slots__ = ("_filter", "_map", "_recent", "_recent_bytes", "_row", "cached", "may_need_assessments")  # fmt: skip
 
     def __init__(self, row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
         """Create an empty cache. `row` reads a certified database row, durable or not."""
@@ -53,6 +54,7 @@ class Records:
         """The records written since startup, of the kinds whose number is bounded."""
         self._recent: dict[bytes, bytes] = {}
         """Recently written controls records, oldest first."""
+        self._recent_bytes = 0
         self._filter = KeyFilter()
         """The keys of all records under `_FILTERED`."""
         self.may_need_assessments = False
@@ -77,18 +79,23 @@ class Records:
         """Apply a final block's changes to the caches. None means that a record was deleted."""
         recent = self._recent
         for key, value in changed.items():
-            if recent.pop(key, None) is None and key.startswith(_FILTERED):
+            if (older := recent.pop(key, None)) is not None:
+                self._recent_bytes -= ENTRY_BYTES + len(older)
+            elif key.startswith(_FILTERED):
                 self._filter.add(key)
             if key.startswith(_COUNTED):
-                if value is not None and len(value) <= RECENT_BYTES_MAX:
+                if value is not None and len(value) <= RECORD_BYTES_MAX:
                     recent[key] = value
+                    self._recent_bytes += ENTRY_BYTES + len(value)
             elif value is None:
                 self.cached.pop(key, None)
             elif not key.startswith(_MANY):
                 self.cached[key] = value
-        if len(recent) > RECENT_MAX:
-            for key in list(islice(recent, len(recent) - RECENT_MAX * 7 // 8)):
-                del recent[key]
+        if self._recent_bytes > RECENT_BYTES_MAX:
+            for key in list(recent):
+                self._recent_bytes -= ENTRY_BYTES + len(recent.pop(key))
+                if self._recent_bytes <= RECENT_BYTES_MAX * 7 // 8:
+                    break
 
     def note_rows(self, records: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Set `may_need_assessments` if one of the records has a row with an attested measure."""

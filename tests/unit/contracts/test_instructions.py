@@ -9,8 +9,10 @@ from msgspec.structs import replace
 from tallystick.contracts import id_reserved_ms
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
 from tallystick.contracts.state import ASSET, asset_key
+from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Change, Instruction, NewAsset, NewLimit, Redeem
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import NO_CHANGE, row
 from tests.vectors.levels.controls import HELD, REVIEW
 from tests.vectors.levels.instructions import (
@@ -21,7 +23,7 @@ from tests.vectors.levels.instructions import (
     RELEASE,
     VOID,
 )
-from tests.vectors.levels.play import GOVERNOR, HOUR_MS
+from tests.vectors.levels.play import ALDER, GOVERNOR, HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 
 
@@ -139,6 +141,19 @@ def test_the_strongest_of_more_than_64_findings_are_kept() -> None:
     )
     s.expect((s.split(s.alice, *((s.bob, 1, code) for code in codes)), "DECLINED"))
     assert (len(s.findings()), max(each.outcome for each in s.findings())) == (64, REJECT)
+
+
+def test_the_record_that_the_payer_can_read_does_not_show_a_first_approval() -> None:
+    s = Scenario(5)
+    held = s.split(s.alice, (s.bob, 500), options=1)
+    s.expect(s.appoint(two_above=100), s.restrict(s.alder, s.alice, REVIEW), (held, HELD))
+    key = pending_key(ALDER, s.alice, held.id)
+    before = s.record(key)
+    s.expect(s.resolve(s.reviewer, held, ResolveAction.RELEASE))
+    assert before is not None
+    assert (s.record(key), s.end_of(held)) == (before, None)
+    s.expect(s.resolve(s.deputy, held, ResolveAction.RELEASE))
+    assert s.end_of(held) == "SETTLED"
 
 
 def test_redemption_lowers_the_supply() -> None:

@@ -17,8 +17,8 @@ from tallystick.network.proofs.queue_records import QUEUE_RECORD, QueueRecord
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import ReplaceKeys
-from tallystick.network.wire.transactions.controls import Period
+from tallystick.network.wire.transactions import Instruction, Leg, ReplaceKeys
+from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tests.ledger_actions import row
 from tests.unit.contracts.banks import Banks
 from tests.unit.contracts.ledger import key_of, reason_of
@@ -35,6 +35,79 @@ def test_a_queue_takes_1000_payments_per_asset_and_a_funded_payment_still_settle
     largest = dict.fromkeys(("from_ms", "settle_by_ms"), bounds.TIME_MS_MAX)
     entry = replace(banks.queue(0)[0], amount_minor=bounds.AMOUNT_MINOR_MAX, **largest)
     assert QUEUE_RECORD.decode(QUEUE_RECORD.encode(QueueRecord(1, (entry,) * 1_000)))
+
+
+def test_a_banks_queues_share_one_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bounds, "BANK_QUEUED_MAX", 3)
+    banks, unfunded = Banks([0, 0, 0]), RejectReason.INSUFFICIENT_FUNDS
+    banks.play(first := banks.pays(0, 1, 2), banks.pays(0, 1, 2, "EUR"))
+    fits, exceeds, fits_again = (banks.pays(0, 1, 2, code) for code in ("EUR", "USD", "EUR"))
+    found = banks.play(fits, exceeds, banks.pays(2, 1, 2), banks.cancels(first), fits_again)
+    expected = [unfunded, RejectReason.QUEUE_FULL, unfunded, None, unfunded]
+    assert [reason_of(each) for each in found[:5]] == expected
+
+
+def test_queued_payments_leave_room_for_the_deal_that_funds_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(bounds, "WAITING_MAX", 2)
+    banks = Banks([9, 0])
+    own, other = banks.roots
+    legs, by_ms = (Leg(own, other, "USD", 1), Leg(other, own, "EUR", 50)), 10**6
+    terms = {"legs": legs, "settle_by_ms": banks.ledger.time_ms + by_ms}
+    deals = [banks.says(Instruction, 0, request=bytes([n]) * 32, **terms) for n in (1, 2, 3)]
+    banks.play(banks.pays(0, 1, 5, "EUR"), banks.pays(0, 1, 5, "EUR"))
+    found = [reason_of(each) for each in banks.play(banks.pays(0, 1, 50), *deals)[1:]]
+    assert found == [RejectReason.AWAITING_COUNTERPARTY] * 2 + [RejectReason.TOO_MANY_WAITING]
+
+
+def test_a_refused_credit_does_not_keep_another_bank_from_settling() -> None:
+    """If Alder's payment to Alice counted, all of Bob's would seem covered, and then be dropped."""
+    s = Queueing(6)
+    s.expect(s.issue(s.alder, 2 * LARGE), s.restrict(s.alder, s.alice, RestrictionFlag.NO_CREDITS))
+    due = {"earliest_ms": s.now_ms + 1_000}
+    hostile = s.queue(s.alder, s.alice, 2 * LARGE, **due), s.queue(s.alice, s.bob, LARGE, **due)
+    honest = s.queue(s.bob, s.carol, LARGE, **due), s.queue(s.bob, s.carol, 5, **due)
+    s.run(*hostile, *honest)
+    s.run()
+    assert s.ends(*hostile, *honest) == ["DECLINED", None, None, "SETTLED"]
+
+
+def test_a_credit_to_another_account_of_the_customer_uses_up_the_payees_limit() -> None:
+    s = Queueing(6)
+    cap = row("received_amount", LARGE, Period.DAY, per_customer=True)
+    s.expect(s.link(s.alder, 1, s.alice, s.savings), s.limits(s.alder, cap, holder=s.savings))
+    s.run(
+        s.queue(s.alice, s.carol, 9 * LARGE),
+        s.assign_in_bank(s.alder, "settlement-account", s.savings),
+        s.queue(s.savings, s.carol, 9 * LARGE),
+        first := s.queue(s.bob, s.alice, LARGE),
+        second := s.queue(s.bob, s.savings, LARGE),
+    )
+    s.expect(s.issue(s.bob, 2 * LARGE))
+    assert s.ends(first, second) == ["SETTLED", "DECLINED"]
+
+
+def test_a_ring_in_every_block_does_not_keep_another_asset_from_being_netted() -> None:
+    banks = Banks([0, 0])
+    ring, settled = [banks.pays(each, 1 - each, 9) for each in (0, 1)], list[bytes]()
+    for sent in (ring, []):
+        settled += banks.settled_by(*sent, *(banks.pays(n, 1 - n, 1, "EUR") for n in (0, 1)))
+    assert {each.id for each in ring} <= set(settled)
+
+
+def test_new_keys_neither_use_up_a_pass_nor_leave_payments_unchecked() -> None:
+    banks = Banks([0, 0, 0], block_transactions_max=8)
+    payments = [banks.pays(0, 1, 1) for _ in range(16)]
+    banks.play(*payments[:8])
+    banks.play(*payments[8:])
+    keys = tuple(sorted((key_of("bank 0"), key_of("spare"))))
+    rekey = banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=keys, threshold=1)
+    ring = banks.pays(1, 2, 99), banks.pays(2, 1, 99)
+    assert banks.settled_by(rekey, *ring) == [each.id for each in ring]
+    for _ in range(4):
+        banks.play()
+    assert len({each.keys for each in banks.queue(0)}) == 1
 
 
 def test_adding_a_key_keeps_the_payments_that_the_remaining_key_signed() -> None:

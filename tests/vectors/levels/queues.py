@@ -140,6 +140,8 @@ def controls(play: Play) -> None:
         (stays := s.queue(s.alice, s.bob, LARGE), UNFUNDED),
         s.limits(s.alder, row("received_amount", LARGE), holder=s.alice),
     )
+    assert s.ends(refused, stays) == [None, None]
+    s.expect(s.issue(s.bob, 2 * LARGE))
     assert s.ends(refused, stays) == ["DECLINED", None]
     s.expect(
         s.limits(s.alder, row("sent_amount", 5, action=HOLD), holder=s.alice),

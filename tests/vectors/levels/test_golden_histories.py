@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from tallystick.contracts import expiry_index
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.contracts.queues import netting, schedule
 from tallystick.contracts.receipt_leaves import LEAVES
 from tallystick.contracts.state_machine import work_of
 from tallystick.network.proofs import aml_findings
@@ -28,7 +29,8 @@ MEANINGS = {
     2: "8f538c4eec365c76bb20caca9e9801940c5b9c4a40cea57fe30954f8d06cfc53",
     3: "e716763e6313b6fb225975e89b712e84755b791c5f7f723ab56dead6fe844511",
     4: "4a8573ba264fe6d489e1995082345ee581ae1395c69235c89c2dcdea39604a59",
-    5: "960e516f1bc334af9e2447d59e0bca18052782b35c4dc4f0607fb7a5abcf7709",
+    5: "e442c6d1e16b04cee813c18503fc5fb92c971d659c07b020556e914d893201fe",
+    6: "17a796ab7085b411a76411dde51c2b52941a2f2641c1aca213b663054736afc2",
 }
 """Digests of the released protocol levels. These must never change."""
 
@@ -142,6 +144,10 @@ def test_level_6_keeps_its_costs_and_limits() -> None:
     reordering, calendar, extension = (last_of_each_kind(6)[kind] for kind in (21, 22, 23))
     assert [work_of(each) for each in (reordering, calendar, extension)] == [46, 48, 46]
     assert (bounds.QUEUE_PAYMENTS_MAX, bounds.CLOSE_OFFSET_DAYS_MAX) == (1_000, 7)
+    assert (bounds.BANK_QUEUED_MAX, bounds.QUEUE_ACCOUNTS_MAX) == (4_000, 4)
+    pauses = schedule.IDLE_PAUSE_MS, schedule.PAUSE_MS_MAX, schedule.STEPS_PER_PAUSE_MS
+    assert (*pauses, schedule.REWRITE_STEPS, schedule.STEPS_MIN) == (1_000, 2_000, 100, 6, 4_000)
+    assert (netting.STEPS_PER_PAYMENT, netting.SEARCH_PAYMENTS_MAX) == (12, 32)
     assert_largest(reordering, "action", 3, 4)
     assert_largest(calendar, "days", calendar.days * 128, calendar.days * 129)
 

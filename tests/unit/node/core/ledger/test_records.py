@@ -16,7 +16,7 @@ PREFIXES = b"controls/", b"customer/", b"pending/", b"deal/", b"due/"
 def test_only_existing_records_are_read_and_few_stay_in_memory(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "RECENT_MAX", 16)
+    monkeypatch.setattr(module, "RECENT_BYTES_MAX", 16 * module.ENTRY_BYTES)
     values = {prefix + b"%d" % at: b"v%d" % at for prefix in PREFIXES for at in range(count)}
     reads, state_map = [], StateMap()
     state_map.load((sha256(key).digest(), bytes(32)) for key in values)
