@@ -33,6 +33,7 @@ from benches import (
     screening,
     sdk,
     settlement,
+    shards,
     web3,
 )
 
@@ -111,6 +112,7 @@ BENCHES: dict[str, tuple[str, Callable[[list[str]], int]]] = {
         endurance.main,
     ),
     "export": ("Parquet export and verification: rate, memory and size", export.main),
+    "shards": ("rows and bytes that a books shard writes, compared with full books", shards.main),
     "replay": ("parallel re-execution, compared with ledger verify", replay.main),
 }
 DEFAULT_BENCH = "settling"

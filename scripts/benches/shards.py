@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-import asyncpg
+import asyncpg  # type: ignore[import-untyped]  # it has no stubs
 import msgspec
 from coincurve import PrivateKey
 from msgspec.structs import replace
@@ -27,7 +27,7 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, GivenRun
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.genesis import ParticipantEntry, RuleEntry
-from tallystick.network.wire.ids import Epoch, NodeId, ParticipantId, View
+from tallystick.network.wire.ids import Epoch, Height, NodeId, ParticipantId, View
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode
 from tallystick.network.wire.vote_signing import Phase
@@ -85,7 +85,7 @@ class History:
             self.now_ms, parent = self.now_ms + 100, ledger.link
             layer = ledger.execute(parent, self.now_ms, NodeId(0), bodies[first:][:BLOCK_PAYMENTS])
             votes = tuple(CertVote(NodeId(node), self.draw.randbytes(64)) for node in range(3))
-            place = Epoch(0), View(0), layer.header.height, layer.link, parent
+            place = Epoch(0), View(0), Height(layer.header.height), layer.link, parent
             ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, votes))
             self.store.write([ledger.rows.drain()])
             data = bytes(msgspec.msgpack.decode(run_from(ledger, ledger.height), type=GivenRun).run)
