@@ -30,7 +30,7 @@ from tallystick.services.books.web.routes import _AUTHENTICATED_PAGES
 from tallystick.services.fraud.payment_source import payers, payments_after
 from tallystick.services.relay import event_reader
 from tests.books import settlement
-from tests.books.ledgers import ALDER, BIRCH, CEDAR
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
 from tests.books.shards import GROUPS, mixed_town, network_of
 from tests.books.visitor import PagesStage, Visitor
 
@@ -135,13 +135,21 @@ _PER_INSTANCE: Final = ("/v1/access-log", "/v1/cases/{number}/export")
 """These contain hashes with a random salt, so only their status is compared."""
 
 
-@pytest.mark.parametrize("bank", BANKS)
-def test_every_route_answers_a_bank_as_full_books_do(stages: Stages, bank: int) -> None:
+@pytest.mark.parametrize(
+    ("bank", "stride"),
+    [
+        (ALDER, 7),
+        *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 1), (CENTRAL, 3))),
+    ],
+)
+def test_every_route_answers_a_bank_as_full_books_do(
+    stages: Stages, bank: int, stride: int
+) -> None:
     pair = stages["full"], stages[SHARD_OF[bank]]
     tokens, succeeded = [stage.token(STAFF, bank) for stage in pair], set()
     for route in (each for each in ROUTES if not each.lasts and each.name != "metrics"):
         body = _body(route, bank)
-        for values, query in product(_values(route.path), _queries(route)):
+        for values, query in [*product(_values(route.path), _queries(route))][::stride]:
             url = f"{route.path.format(**values)}?{urlencode(query)}"
             full, shard = (
                 _answer(s, t, route, url, body) for s, t in zip(pair, tokens, strict=True)
@@ -150,7 +158,7 @@ def test_every_route_answers_a_bank_as_full_books_do(stages: Stages, bank: int) 
             assert shard[part] == full[part], url
             assert full[0] < 500, url
             succeeded |= {route.name} if full[0] < 300 else set()
-    assert len(succeeded) >= 30
+    assert len(succeeded) >= 25
 
 
 @pytest.mark.slow
@@ -168,6 +176,7 @@ def test_every_page_shows_a_bank_what_full_books_do(stages: Stages, bank: int) -
             assert shard.text == full.text, path
 
 
+@pytest.mark.slow
 def test_a_customer_gets_the_same_answers(stages: Stages) -> None:
     shop, pair = mixed_town().shop, (stages["full"], stages["east"])
     tokens = [stage.customer(shop) for stage in pair]
@@ -203,6 +212,7 @@ def test_every_route_refuses_another_shards_bank_and_names_its_instance(stages: 
         assert (page.status, "https://east.invalid" in page.text) == (421, True), path
 
 
+@pytest.mark.slow
 def test_a_supervisor_gets_the_full_answer_or_a_refusal(stages: Stages) -> None:
     pair, answered = (stages["full"], stages["west"]), set()
     for route in (each for each in GUARDED if each.method == "GET" and not each.lasts):

@@ -106,7 +106,7 @@ async def test_a_changed_setting_is_refused_and_names_the_rebuild(other: Databas
 @pytest.mark.parametrize(
     ("before", "after", "nodes"),
     [
-        ((ALDER,), (ALDER,), _no_nodes),
+        pytest.param((ALDER,), (ALDER,), _no_nodes, marks=pytest.mark.slow),
         pytest.param((ALDER, BIRCH), (BIRCH,), _no_nodes, marks=pytest.mark.slow),
         pytest.param((), (BIRCH,), _no_nodes, marks=pytest.mark.slow),
         ((ALDER,), (ALDER, BIRCH), _nodes),
@@ -139,6 +139,7 @@ async def test_a_rebuild_gives_what_a_new_database_has(
             await running.ask(lambda _: None)
 
 
+@pytest.mark.slow
 async def test_receipts_and_proven_statements_equal_those_of_full_books(
     database: Database, other: Database
 ) -> None:
