@@ -86,6 +86,7 @@ nav:
       - JavaScript package: repository/js/package/README.md
   - Operations:
       - operations/requirements.md
+      - operations/capacity.md
       - operations/install.md
       - operations/run-a-node.md
       - operations/join-a-network.md
@@ -102,6 +103,7 @@ nav:
       - operations/books-cache.md
       - operations/books-sharding.md
       - operations/checkpoints.md
+      - guides/audit-export.md
       - guides/audit-replay.md
       - operations/load-balancing.md
       - operations/api-gateways.md
@@ -121,6 +123,7 @@ nav:
       - reference/reason-codes.md
       - reference/metrics.md
       - reference/sql-views.md
+      - reference/audit-tables.md
       - reference/wire-formats.md
       - reference/benchmarks.md
       - reference/fraud-model-evaluation.md

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from localnet.certified_month import generate_month
-from localnet.network import OBSERVER
+from localnet.network import OBSERVER, wait_until
 from tallystick.cli.audit.commands import audit_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tests.vectors.levels.play import genesis
@@ -34,7 +34,9 @@ def test_an_export_from_a_stopped_observer_continues_from_the_running_one(tmp_pa
     )
     (tmp_path / "other.json").write_bytes(genesis_to_json(genesis()))
     try:
-        network.start(OBSERVER).wait_for_announcement()
+        network.start(OBSERVER)  # without validators it serves blocks, but never becomes ready
+        log = network.folder_of(OBSERVER) / "node.log"
+        wait_until(lambda: "clients at" in log.read_text(), "the observer did not start")
         assert "the node is running: pass --token" in audit(*local)[1]
         assert "the node refused" in audit(*local, "--token", tokens / "bank-a.jwt")[1]
         assert (
