@@ -46,6 +46,8 @@ const TYPES = fieldsOf({
   Leg: "address debtor,address creditor,string asset,uint64 amountMinor",
   BusinessDay: `uint32 date,uint64 openMs,${CLOSING}`,
   Badge: "address account,uint32 bank,string name,uint64 untilMs",
+  SplitRequest: "string asset,Share[] shares,bytes32 commitment",
+  Share: "address account,uint256 amountMinor",
 });
 
 export const KIND_TYPES = {
@@ -109,6 +111,13 @@ function jsonOf(type, value) {
  * owner.
  */
 export const hashBadge = (separator, badge) => keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("Badge", badge)));
+
+/** Returns the digest that a payee signs to request a split. Its domain has no salt. */
+export function hashSplit(chain, split) {
+  const hashes = ["EIP712Domain(string name,string version,uint256 chainId)", "Tallystick", "1"].map((text) => keccak_256(utf8(text)));
+  const separator = keccak_256(concat(...hashes, wordOf("uint256", chain)));
+  return keccak_256(concat(Uint8Array.of(0x19, 0x01), separator, hashStruct("SplitRequest", split)));
+}
 
 function hashStruct(name, value) {
   const words = TYPES[name].map(([type, field]) => wordOf(type, value[snake(field)]));

@@ -1,7 +1,8 @@
 // The terms of a version 2 payment request, manual capture or a split, and the instruction that
 // pays it (docs/reference/wire-formats.md, section 13).
 
-import { fromHex, tagged } from "./bytes.js";
+import { fromHex } from "./bytes.js";
+import { hashSplit } from "./eip712.js";
 import { verifySpend } from "./keys.js";
 import { MAY_HOLD } from "./legs.js";
 
@@ -12,7 +13,7 @@ export const PENDING_MS_MAX = 30 * 86_400_000;
  * Returns a message for the first inconsistency in a version 2 request, or null. The caller must
  * still check that a split's `key` belongs to the payee.
  */
-export function termsFault({ captureWithinMs, split, key, signature, payee, amountMinor, commitment }) {
+export function termsFault({ chain, asset, captureWithinMs, split, key, signature, payee, amountMinor, commitment }) {
   const accounts = split.map(({ account }) => account);
   if (captureWithinMs > 0 === accounts.length > 0) return "a version 2 request must ask for either manual capture or a split";
   if (accounts.length === 0) return key.length + signature.length > 0 ? "only a split is signed" : null;
@@ -22,7 +23,8 @@ export function termsFault({ captureWithinMs, split, key, signature, payee, amou
   if (split.reduce((sum, share) => sum + share.amountMinor, 0n) !== amountMinor) {
     return "the shares of the split do not add up to the requested amount";
   }
-  const signed = verifySpend(key, tagged("split-request", commitment), signature);
+  const shares = split.map((share) => ({ account: fromHex(share.account), amount_minor: share.amountMinor }));
+  const signed = verifySpend(key, hashSplit(chain, { asset, shares, commitment }), signature);
   return signed ? null : "the split was changed after the payee signed it; ask the payee for a new request";
 }
 

@@ -411,7 +411,18 @@ def test_the_commitment_of_a_version_2_request_follows_from_the_page_alone(name:
     commitment = tagged("payment-request", committed)
     assert (commitment.hex(), bool(key)) == (vector["commitment"], name == "split")
     if key:
-        Reader(PUBLISHED).witnesses([[0, key, signature]], tagged("split-request", commitment))
+        types = (
+            fields_of("SplitRequest(string asset,Share[] shares,bytes32 commitment)"),
+            fields_of("Share(address account,uint256 amountMinor)"),
+        )
+        shares = [{"account": account, "amountMinor": minor} for account, minor in terms[-1]]
+        typed = encode_typed_data(
+            {"name": "Tallystick", "version": "1", "chainId": chain},
+            {name: [{"type": a, "name": b} for a, b in fields] for name, fields in types},
+            {"asset": terms[0], "shares": shares, "commitment": commitment},
+        )
+        digest = keccak(b"\x19\x01" + typed.header + typed.body)
+        Reader(PUBLISHED).witnesses([[0, key, signature]], digest)
 
 
 def test_the_name_of_a_shared_message_follows_from_the_page_alone() -> None:

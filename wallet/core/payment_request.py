@@ -44,12 +44,12 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payee_credential import Badge, TimeS, check_badge
+from tallystick.wallet.core.split_signature import split_digest
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
 
 _COMMITMENT: Final = Tag(b"tallystick/payment-request")
 _ATTEMPT: Final = Tag(b"tallystick/payment-attempt")
-_SPLIT: Final = Tag(b"tallystick/split-request")
 _encode: Final = msgspec.msgpack.encode
 
 REFERENCE_LENGTH_MAX: Final = 140
@@ -341,8 +341,9 @@ class PaymentRequest2(PaymentRequest, frozen=True):
 
     @property
     def split_digest(self) -> bytes:
-        """The 32-byte digest that the payee signs."""
-        return _SPLIT.hash(self.commitment)
+        """The 32-byte EIP-712 digest that the payee signs."""
+        shares = ((each.account, each.amount_minor) for each in self.shares)
+        return split_digest(self.chain, self.asset, shares, self.commitment)
 
 
 def terms_fault(request: PaymentRequest2) -> str | None:
