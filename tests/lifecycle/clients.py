@@ -26,7 +26,7 @@ from tallystick.testing import free_base_port
 from tests.books.process import ended, started
 from tests.books.visitor import Visitor
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.scene import PATIENCE_S, PAYER_BANK, Scene, until
+from tests.lifecycle.scene import PATIENCE_S, Scene, until
 from tests.lifecycle.views import Account
 
 Document = dict[str, Any]
@@ -42,14 +42,14 @@ class JavaScript:
             Path(__file__).with_name("driver.mjs"),
             module,
             scene.net.folder,
-            PAYER_BANK,
         ]
         node = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._node = scene.stack.enter_context(node)
         scene.stack.callback(node.kill)
 
     def call(self, account: Account, method: str, *arguments: object) -> Document:
-        print(json.dumps([account.id.hex(), method, *arguments]), file=self._node.stdin, flush=True)
+        line = json.dumps([account.bank, account.id.hex(), method, *arguments])
+        print(line, file=self._node.stdin, flush=True)
         result = json.loads(self._node.stdout.readline())
         assert "error" not in result, result["error"]
         return result

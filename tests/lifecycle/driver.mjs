@@ -1,16 +1,22 @@
-// Calls the npm package for the test. Each input line is [account, method, ...arguments], and each
-// output line is the result.
+// Calls the npm package for the test. Each input line is [bank, account, method, ...arguments], and
+// each output line is the result.
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
-const [module, folder, bank] = process.argv.slice(2);
+const [module, folder] = process.argv.slice(2);
 const { open, verdictOf } = await import(module);
 const genesis = readFileSync(`${folder}/genesis.json`);
-const { secret } = await open(folder, { as: bank });
+const secrets = new Map();
 
-async function call([account, method, ...rest]) {
-  const outcome = await (await open(folder, { as: bank, secret, account }))[method](...rest);
+async function call([bank, account, method, ...rest]) {
+  if (method === "verdictOf") {
+    const { genuine, status, reason, legs } = verdictOf(Buffer.from(rest[0]), genesis);
+    return { genuine, status, reason, legs };
+  }
+  if (!secrets.has(bank)) secrets.set(bank, (await open(folder, { as: bank })).secret);
+  const network = await open(folder, { as: bank, secret: secrets.get(bank), account });
+  const outcome = await network[method](...rest);
   const { ok, paid, status, reason } = verdictOf(Buffer.from(outcome.receipt), genesis);
   return { ...outcome, verdict: { ok, paid, status, reason } };
 }

@@ -11,24 +11,63 @@ ASSET = "EUR"
 LIMITS = {"one_payment": "100.00", "in_24_hours": "1000.00", "people_decide": "5000.00"}
 """A payment above `one_payment` is held if it may wait, up to `people_decide`."""
 
-Action = Literal["release", "deny", "cancel", "expire"]
+ROWS_TIER = 2
+_SENT = {"asset": ASSET, "tier": ROWS_TIER, "measure": "amount sent", "per": "payment"}
+POLICY = {
+    "limit": [
+        {"asset": ASSET, "tier": 1, **LIMITS},
+        {"asset": ASSET, "tier": ROWS_TIER, "one_payment": "9000.00", "in_24_hours": "9000.00"},
+    ],
+    "rule": [
+        {**_SENT, "threshold": "200.00", "action": "hold"},
+        {**_SENT, "per": "month", "threshold": "3000.00", "action": "reject", "visible": True},
+    ],
+}
+"""Tier 1 has the limits of protocol level 3. `ROWS_TIER` has a hidden row and a visible one."""
+
+Kind = Literal["payment", "authorization", "deal", "queue", "redemption", "seizure"]
+Action = Literal[
+    "release",
+    "deny",
+    "cancel",
+    "expire",
+    "freeze payer",
+    "restrict payee",
+    "block funds",
+    "appoint settlement account",
+    "capture",
+    "void",
+    "match",
+    "fund",
+    "offset",
+]
 
 
 @dataclass(frozen=True)
 class Order:
-    """What the payer signs."""
+    """What the payer signs or, for a seizure, its bank."""
 
     amounts: tuple[int, ...]
-    """One for each payee."""
+    """One for each payee. A redemption has one amount and no payee."""
     may_wait: bool = False
     valid_for_s: int | None = None
+    """For how long it can be pending."""
     is_overdue: bool = False
     """Its settlement deadline has passed when it is ordered."""
+    kind: Kind = "payment"
+    in_return: int = 0
+    """What the payee pays the payer: in a deal, or in a queued payment that offsets this one."""
 
     @property
     def features(self) -> set[str]:
         """What an interface must support to send this order."""
-        used = {"hold": self.may_wait, "deadline": self.is_overdue, "split": len(self.amounts) > 1}
+        used = {
+            "hold": self.may_wait,
+            "deadline": self.is_overdue,
+            "split": len(self.amounts) > 1,
+            "short authorization": self.kind == "authorization" and self.valid_for_s,
+            self.kind: self.kind != "payment",
+        }
         return {name for name, is_used in used.items() if is_used}
 
 
@@ -46,7 +85,9 @@ class Step(NamedTuple):
 
 @dataclass(frozen=True)
 class History:
-    """One row. The payer's first step is the response to the order; the last is the outcome."""
+    """One row. Apart from credits, the payer's first step is the response to the order, and the
+    last is the outcome. A split has a step for each leg.
+    """
 
     name: str
     order: Order
@@ -55,10 +96,31 @@ class History:
     payees: tuple[tuple[Step, ...], ...] = ((),)
     funds: int = 10_000_00
     """The payer's opening balance."""
+    payee_funds: int = 0
+    tier: int = 1
+    """The payer's tier."""
+    before: tuple[Action, ...] = ()
+    """The actions that precede the order."""
 
 
-def held(amount: int) -> Step:
-    return Step("held", "A_PERSON_DECIDES", amount, moved=-amount)
+def held(amount: int, reason: str = "A_PERSON_DECIDES") -> Step:
+    return Step("held", reason, amount, moved=-amount)
+
+
+def authorized(amount: int) -> Step:
+    return held(amount, "AWAITING_CAPTURE")
+
+
+def queued(amount: int) -> Step:
+    return Step("queued", "INSUFFICIENT_FUNDS", amount)
+
+
+def paid(amount: int) -> Step:
+    return Step("settled", None, amount, moved=-amount, booked=-amount)
+
+
+def paid_from_reserve(amount: int, returned: int = 0) -> Step:
+    return Step("settled", None, amount, moved=returned, booked=-amount)
 
 
 def received(amount: int) -> tuple[Step, ...]:
@@ -131,4 +193,199 @@ HISTORIES = (
         actions=("expire",),
         payer=(held(800_08), Step("expired", "NOBODY_DECIDED", 800_08, moved=800_08)),
     ),
+    History(
+        "split",
+        Order((61_00, 7_09)),
+        actions=(),
+        payer=(paid(61_00), paid(7_09)),
+        payees=(received(61_00), received(7_09)),
+    ),
+    History(
+        "captured in part",
+        Order((90_10,), kind="authorization"),
+        actions=("capture",),
+        payer=(authorized(90_10), paid_from_reserve(65_00, returned=25_10)),
+        payees=(received(65_00),),
+    ),
+    History(
+        "queued and settled",
+        Order((50_11,), kind="queue"),
+        before=("appoint settlement account",),
+        actions=("fund",),
+        funds=10_00,
+        payer=(queued(50_11), *received(50_11), paid(50_11)),
+        payees=(received(50_11),),
+    ),
 )
+"""The histories of the default run."""
+
+CONTROL_HISTORIES = (
+    History(
+        "declined for review",
+        Order((210_12,)),
+        tier=ROWS_TIER,
+        actions=(),
+        payer=(Step("rejected", "DECLINED", 210_12),),
+    ),
+    History(
+        "over a visible limit",
+        Order((3_000_01,)),
+        tier=ROWS_TIER,
+        actions=(),
+        payer=(Step("rejected", "LIMIT_EXCEEDED", 3_000_01),),
+    ),
+    History(
+        "frozen payer",
+        Order((14_14,)),
+        before=("freeze payer",),
+        actions=(),
+        payer=(Step("rejected", "DECLINED", 14_14),),
+    ),
+    History(
+        "restricted payee",
+        Order((15_15,)),
+        before=("restrict payee",),
+        actions=(),
+        payer=(Step("rejected", "DECLINED", 15_15),),
+    ),
+    History(
+        "held by a row and released",
+        Order((216_16,), may_wait=True),
+        tier=ROWS_TIER,
+        actions=("release",),
+        payer=(held(216_16), paid_from_reserve(216_16)),
+        payees=(received(216_16),),
+    ),
+    History(
+        "held by a row and denied",
+        Order((217_17,), may_wait=True),
+        tier=ROWS_TIER,
+        actions=("deny",),
+        payer=(held(217_17), Step("rejected", "DENIED", 217_17, moved=217_17)),
+    ),
+    History(
+        "declined at release",
+        Order((218_18,), may_wait=True),
+        tier=ROWS_TIER,
+        actions=("freeze payer", "release"),
+        payer=(held(218_18), Step("rejected", "DECLINED", 218_18, moved=218_18)),
+    ),
+    History(
+        "seized",
+        Order((919_19,), kind="seizure"),
+        before=("block funds",),
+        actions=(),
+        payer=(paid(919_19),),
+        payees=(received(919_19),),
+    ),
+)
+"""Protocol level 4."""
+
+INSTRUCTION_HISTORIES = (
+    History(
+        "split held and released",
+        Order((150_00, 70_20), may_wait=True),
+        tier=ROWS_TIER,
+        actions=("release",),
+        payer=(held(150_00), held(70_20), paid_from_reserve(150_00), paid_from_reserve(70_20)),
+        payees=(received(150_00), received(70_20)),
+    ),
+    History(
+        "split without funds",
+        Order((15_00, 6_21)),
+        funds=20_00,
+        actions=(),
+        payer=tuple(Step("rejected", "INSUFFICIENT_FUNDS", each) for each in (15_00, 6_21)),
+        payees=((), ()),
+    ),
+    History(
+        "still authorized",
+        Order((22_22,), kind="authorization"),
+        actions=(),
+        payer=(authorized(22_22),),
+    ),
+    History(
+        "captured in full",
+        Order((23_23,), kind="authorization"),
+        actions=("capture",),
+        payer=(authorized(23_23), paid_from_reserve(23_23)),
+        payees=(received(23_23),),
+    ),
+    History(
+        "voided",
+        Order((24_24,), kind="authorization"),
+        actions=("void",),
+        payer=(authorized(24_24), Step("rejected", "VOIDED", 24_24, moved=24_24)),
+    ),
+    History(
+        "authorization expired",
+        Order((25_25,), kind="authorization", valid_for_s=12),
+        actions=("expire",),
+        payer=(authorized(25_25), Step("expired", "AUTHORIZATION_EXPIRED", 25_25, moved=25_25)),
+    ),
+    History(
+        "deal settled",
+        # Both legs are in one asset, so that every reader sees both sides in each account.
+        Order((46_26,), kind="deal", in_return=15_00),
+        payee_funds=20_00,
+        actions=("match",),
+        payer=(held(46_26, "AWAITING_COUNTERPARTY"), *received(15_00), paid_from_reserve(46_26)),
+        payees=((paid(15_00), *received(46_26)),),
+    ),
+    History(
+        "deal unmatched",
+        Order((47_27,), kind="deal", in_return=15_00, valid_for_s=12),
+        actions=("expire",),
+        payer=(
+            held(47_27, "AWAITING_COUNTERPARTY"),
+            Step("expired", "UNMATCHED", 47_27, moved=47_27),
+        ),
+    ),
+    History(
+        "redeemed",
+        Order((28_28,), kind="redemption"),
+        actions=(),
+        payer=(paid(28_28),),
+        payees=(),
+    ),
+)
+"""Protocol level 5."""
+
+QUEUE_HISTORIES = (
+    History(
+        "still queued",
+        Order((29_29,), kind="queue"),
+        before=("appoint settlement account",),
+        funds=10_00,
+        actions=(),
+        payer=(queued(29_29),),
+    ),
+    History(
+        "netted",
+        Order((50_30,), kind="queue", in_return=45_00),
+        before=("appoint settlement account",),
+        funds=10_00,
+        actions=("offset",),
+        payer=(queued(50_30), paid(50_30), *received(45_00)),
+        payees=((queued(45_00), *received(50_30), paid(45_00)),),
+    ),
+    History(
+        "revoked",
+        Order((31_31,), kind="queue"),
+        before=("appoint settlement account",),
+        funds=10_00,
+        actions=("cancel",),
+        payer=(queued(31_31), Step("rejected", "REVOKED", 31_31)),
+    ),
+    History(
+        "queued and expired",
+        Order((32_32,), kind="queue", valid_for_s=12),
+        before=("appoint settlement account",),
+        funds=10_00,
+        actions=("expire",),
+        payer=(queued(32_32), Step("expired", "NOT_FUNDED", 32_32)),
+    ),
+)
+"""Protocol level 6."""
+
+SLOW_HISTORIES = (*CONTROL_HISTORIES, *INSTRUCTION_HISTORIES, *QUEUE_HISTORIES)

@@ -1,8 +1,8 @@
 """Adapters for the interfaces that report payments and accounts.
 
 An adapter is a function `(scene, subject)`. `@reads(view)` names the property of the subject
-(`views.py`) that its result must equal. The subject is the payment for the view `outcome`, and
-otherwise each of its accounts in turn.
+(`views.py`) that its result must equal. The subject is the payment for the views `outcome` and
+`verdict`, and otherwise each of its accounts in turn.
 """
 
 import csv
@@ -20,18 +20,38 @@ from lxml import html
 from web3 import Web3
 from web3.exceptions import TransactionNotFound
 
+from tallystick import receipt_from_bytes, verify_receipt
 from tallystick.network.iso20022.camt_writer import WITHIN_DAY
+from tallystick.network.proofs.statement_file import totals_of
+from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.services.books.account_proofs import enable_proofs, store_proof
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.notifications import Notifier
 from tallystick.wallet.history import entries as sdk
 from tests.books.listener import Listener
-from tests.lifecycle.clients import Document, erc20, kafka_events, visitor, webhook_events
+from tests.lifecycle.clients import (
+    Document,
+    JavaScript,
+    erc20,
+    kafka_events,
+    visitor,
+    webhook_events,
+)
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.scene import MARKER_ASSET, PATIENCE_S, PAYER_BANK, Scene
+from tests.lifecycle.scene import MARKER_ASSET, PATIENCE_S, Scene
 from tests.lifecycle.senders import Cli, Http, Npm
-from tests.lifecycle.views import Account, Entry, Outcome, Payment, Report, Statement, minor
+from tests.lifecycle.views import (
+    Account,
+    Entry,
+    Outcome,
+    Payment,
+    Report,
+    Statement,
+    Verdict,
+    minor,
+)
 from tests.unit.services.iso.statements import BY, page_of
 
 
@@ -146,8 +166,8 @@ def _of_account(scene: Scene, account: Account, path: str) -> bytes:
 
 
 def _indexed(scene: Scene, payment: Payment) -> Document:
-    path = f"/v1/payments/{payment.payer.id.hex()}/{payment.id.hex()}"
-    return json.loads(scene.get(scene.indexer, path))
+    path = f"/v1/payments/{payment.sender.id.hex()}/{payment.id.hex()}"
+    return json.loads(scene.get(scene.indexer, path, payment.sender.bank))
 
 
 @reads("outcome")
@@ -158,7 +178,8 @@ def http_node_transaction(scene: Scene, payment: Payment) -> Outcome:
 @reads("outcome")
 def http_books_payment(scene: Scene, payment: Payment) -> Outcome:
     found = _indexed(scene, payment)
-    return Outcome(found["status"], found["reason"], int(found["amount_minor"]))
+    amount = sum(int(leg["amount_minor"]) for leg in found.get("legs", [found]))
+    return Outcome(found["status"], found["reason"], amount)
 
 
 @reads("balance")
@@ -195,7 +216,7 @@ def statement_csv(scene: Scene, account: Account) -> Statement:
     entries = [
         Entry(row["status"], row["reason"] or None, *(minor(row[name]) for name in amounts))
         for row in rows
-        if row["entry"] == "payment"
+        if not row["entry"].endswith(" balance")
     ]
     opening, closing_ = (
         sum(minor(row["balance"]) for row in rows if row["entry"] == f"{name} balance")
@@ -234,6 +255,56 @@ def kafka(scene: Scene, account: Account) -> list[Entry]:
     return _from_json(scene.shared(kafka_events), account)
 
 
+# Proofs
+
+
+def _receipt(scene: Scene, payment: Payment) -> bytes:
+    path = f"/v1/receipts/{payment.sender.id.hex()}/{payment.id.hex()}"
+    return scene.get(scene.indexer, path, payment.sender.bank)
+
+
+@reads("verdict")
+def python_verifier(scene: Scene, payment: Payment) -> Verdict:
+    found = verify_receipt(receipt_from_bytes(_receipt(scene, payment)), scene.net.file.genesis)
+    assert found.ok, found.failed
+    paid = [leg.amount_minor for leg in found.legs] if found else []
+    return Verdict(found.status.name.lower(), found.reason and found.reason.code, paid)
+
+
+@reads("verdict")
+def javascript_verifier(scene: Scene, payment: Payment) -> Verdict:
+    text = _receipt(scene, payment).decode()
+    found = scene.shared(JavaScript).call(payment.sender, "verdictOf", text)
+    assert found["genuine"]
+    paid = [minor(leg["amount"]) for leg in found["legs"]]
+    return Verdict(found["status"].lower(), found["reason"], paid)
+
+
+@reads("statement", lambda statement: statement[:3])
+def proven_statement(scene: Scene, account: Account) -> tuple[int, int, int]:
+    """The books service stores a proof only twice a day, so the test supplies both."""
+    wallet, database = scene.wallet(account), scene.books.database
+    records = scene.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
+    first, last = (each.block.header.height for each in records)
+    scene.wait_for_books(last)
+    scene.run(database.keep(enable_proofs, account.id, records[1].block.header.time_ms))
+    for record in records:
+        scene.run(database.keep(store_proof, record))
+
+    async def download() -> Any:
+        async with scene.net.wallet(account.bank) as bank:
+            return await bank.books.proven(
+                account.id, {"first_height": first + 1, "last_height": last}
+            )
+
+    statement = scene.run(download())
+    assert verify_statement(statement, scene.net.file.genesis).ok
+    for each in totals_of(statement):
+        if each.asset == ASSET:
+            return each.opening_minor, each.in_minor - each.out_minor, each.closing_minor
+    return 0, 0, 0
+
+
 # JavaScript and web3
 
 
@@ -251,7 +322,9 @@ def _as_ethereum(outcome: Outcome) -> tuple[int, int] | None:
 @reads("outcome", _as_ethereum)
 def web3_receipt(scene: Scene, payment: Payment) -> tuple[int, int] | None:
     try:
-        receipt = scene.shared(erc20, PAYER_BANK).w3.eth.get_transaction_receipt(payment.digest)
+        receipt = scene.shared(erc20, payment.sender.bank).w3.eth.get_transaction_receipt(
+            payment.digest
+        )
     except TransactionNotFound:
         return None
     return receipt.status, sum(int.from_bytes(log.data) for log in receipt.logs)
@@ -285,6 +358,12 @@ PAGE_STATUSES = {
     "Expired": "expired",
     "Held for review": "held",
     "Previously held": "held",
+    "Authorized": "held",
+    "Previously authorized": "held",
+    "Awaiting counterparty": "held",
+    "Previously committed": "held",
+    "Queued": "queued",
+    "Previously queued": "queued",
 }
 AMOUNT = re.compile(r"[0-9,]+\.[0-9]{2}")
 
@@ -301,7 +380,7 @@ def _text(element: html.HtmlElement, css_class: str) -> str:
 
 @reads("outcome", lambda outcome: (outcome.status, outcome.amount))
 def payment_page(scene: Scene, payment: Payment) -> tuple[str, int]:
-    page = _page(scene, PAYER_BANK, f"/payments/{_indexed(scene, payment)['place']}")
+    page = _page(scene, payment.sender.bank, f"/payments/{_indexed(scene, payment)['place']}")
     return PAGE_STATUSES[_text(page, "above")], minor(AMOUNT.search(_text(page, "figure"))[0])
 
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import time
 import uuid
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from datetime import UTC, date, datetime
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -12,8 +12,9 @@ from urllib.parse import urlsplit
 
 from typer.testing import CliRunner, Result
 
-from tallystick import LocalSigner
+from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
+from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
@@ -21,7 +22,8 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.message_ids import payment_id
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
-from tests.lifecycle.histories import ASSET, HISTORIES, LIMITS, Action, History, received
+from tests.lifecycle.actions import act, lift_restrictions
+from tests.lifecycle.histories import ASSET, POLICY, History, received
 from tests.lifecycle.views import Account, Payment, decimal
 from tests.security.edge import Edge
 from tests.unit.cli.whole_command import have_whole_command
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-PAYER_BANK, PAYEE_BANK = "bank-a", "bank-b"
+PAYER_BANK, PAYEE_BANK, ISSUER = "bank-a", "bank-b", "central-bank"
 MARKER_ASSET = "USD"
 """Each account that is read finally receives one cent of it. A stream is complete at that entry,
 and a reader that stops earlier never reaches it."""
@@ -49,7 +51,9 @@ class Scene:
         self.node = self._edge(net.file.endpoints[0].url, f"nodes/{net.running[0]}")
         self.indexer = self._edge(net.file.books[0].url, "books")
         self.signer = net.signer(PAYER_BANK)
-        """The key of every payer's account."""
+        """The key of the payers' accounts. Every account has the key of its bank's root account."""
+        self.opening_records: dict[bytes, ProvenRecord] = {}
+        """The proof of each account before it was funded."""
         self.payments: dict[tuple[str, str], Payment] = {}
         """By the names of sender and history."""
         self.uetrs: dict[bytes, str] = {}
@@ -72,8 +76,11 @@ class Scene:
         return self._shared[make, arguments]
 
     def wallet(self, account: Account) -> BlockingWallet:
-        """Return a wallet for the account, with its bank's token. Only payers' wallets can sign."""
+        """Return a wallet for the account, with its bank's token."""
         return self.shared(_wallet, account.bank, account.id)
+
+    def root(self, bank: str) -> Account:
+        return Account(self.net.account(bank), bank, ())
 
     def command(self, account: Account, *words: object) -> Result:
         """Run `tallystick WORDS --json` as the account's bank."""
@@ -91,71 +98,81 @@ class Scene:
         """The days on which the payments were made: two if the test runs over midnight."""
         return sorted({self._first_day, self._last_day})
 
-    def play(self, senders: "dict[str, Sender]", read: str) -> None:
+    def play(self, histories: Sequence[History], senders: "dict[str, Sender]", read: str) -> None:
         """Play each history through each sender that supports it. Readers use those of `read`."""
         self.senders = senders
         self._prepare_network()
         plan = [
             (name, history)
-            for history in sorted(HISTORIES, key=lambda each: "expire" not in each.actions)
+            for history in sorted(histories, key=lambda each: "expire" not in each.actions)
             for name, sender in senders.items()
             if sender.supports(history)
         ]
         payments = self.run(self._open_accounts([history for _, history in plan]))
         for (name, history), payment in zip(plan, payments, strict=True):
             self.payments[name, history.name] = payment
+            for action in history.before:
+                act(self, action, senders[name], payment)
             payment.response = senders[name].send(payment)
-        self._wait_for_books(self._reviewer.balance(confirmed=True).height)
+        self.wait_for_books(self.reviewer.balance(confirmed=True).height)
         for (name, history), payment in reversed(list(zip(plan, payments, strict=True))):
             for action in history.actions:
-                self._act(action, senders[name], payment)
-        marked = [self.payments[read, history.name] for history in HISTORIES]
+                act(self, action, senders[name], payment)
+        marked = [self.payments[read, history.name] for history in histories]
+        for payment in marked:
+            lift_restrictions(self, payment)
         self.height = self.run(self._mark([each for one in marked for each in one.accounts]))
-        self._wait_for_books(self.height)
+        self.wait_for_books(self.height)
         self._last_day = datetime.now(UTC).date()
-
-    def _act(self, action: Action, sender: "Sender", payment: Payment) -> None:
-        current = self._reviewer.resolve(payment.payer.id, payment.id)
-        payment.digest = current.reference.digest
-        match action:
-            case "release":
-                assert self._reviewer.let_go(current.reference)
-            case "deny":
-                assert self._reviewer.deny(current.reference)
-            case "cancel":
-                sender.cancel(payment)
-            case "expire":
-                self._reviewer.end_of(current.reference, timeout_s=PATIENCE_S)
 
     def _prepare_network(self) -> None:
         net, key = self.net, LocalSigner.generate()
-        net.raise_level()
-        with net.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [{"asset": ASSET, "tier": 1, **LIMITS}]})
+        net.raise_to_latest_level()
+        assert self.wallet(self.root(ISSUER)).change(POLICY)
         desk = net.open_account(PAYER_BANK, key)
-        with net.blocking_wallet(PAYER_BANK) as bank:
-            assert bank.appoint([desk])
-        self._reviewer = self.stack.enter_context(net.blocking_wallet(PAYER_BANK, desk, key))
+        assert self.wallet(self.root(PAYER_BANK)).appoint([desk])
+        self.reviewer = self.stack.enter_context(net.blocking_wallet(PAYER_BANK, desk, key))
 
     async def _open_accounts(self, histories: list[History]) -> list[Payment]:
         async with (
             self.net.wallet(PAYER_BANK) as payer_bank,
             self.net.wallet(PAYEE_BANK) as payee_bank,
-            self.net.wallet("central-bank") as issuer,
+            self.net.wallet(ISSUER) as issuer,
         ):
+            banks = {PAYER_BANK: payer_bank, PAYEE_BANK: payee_bank}
+            redemptions = [each for each in histories if each.order.kind == "redemption"]
+            # The issuer has only one account, so it shows every sender's redemption.
+            issued = [step for each in redemptions for step in received(each.funds)]
+            steps = (*issued, *(step for each in redemptions for step in each.payer))
+            issuers_own = Account(issuer.account, ISSUER, steps)
+            self.opening_records[issuer.account] = await _record(issuer, issuer.account)
+
+            async def open_at(bank: str, tier: int = 1) -> AccountId:
+                opened = (
+                    await banks[bank].open_account([banks[bank].signer.key], tier=tier)
+                ).opened
+                self.opening_records[opened] = await _record(banks[bank], opened)
+                return opened
 
             async def prepare(history: History) -> Payment:
-                opened = (await payer_bank.open_account([self.signer.key], tier=1)).opened
-                assert await issuer.issue(opened, decimal(history.funds), ASSET)
-                payer = Account(opened, PAYER_BANK, received(history.funds) + history.payer)
-                payees = []
-                for steps in history.payees:
-                    payee = await payee_bank.open_account([LocalSigner.generate().key], tier=1)
-                    payees.append(Account(payee.opened, PAYEE_BANK, steps))
+                is_seizure, payer = history.order.kind == "seizure", issuers_own
+                if history not in redemptions:
+                    opened = await open_at(PAYER_BANK, history.tier)
+                    payer = Account(opened, PAYER_BANK, received(history.funds) + history.payer)
+                assert await issuer.issue(payer.id, decimal(history.funds), ASSET)
+                bank, payees = PAYER_BANK if is_seizure else PAYEE_BANK, []
+                # Legs are in ascending order of account.
+                accounts = sorted([await open_at(bank) for _ in history.payees])
+                for opened, steps in zip(accounts, history.payees, strict=True):
+                    funding = received(history.payee_funds) if history.payee_funds else ()
+                    if funding:
+                        assert await issuer.issue(opened, decimal(history.payee_funds), ASSET)
+                    payees.append(Account(opened, bank, funding + steps))
                 uetr = str(uuid.uuid4())
                 id_ = payment_id("pacs.008", uetr)
                 self.uetrs[id_] = uetr
-                return Payment(history, payer, tuple(payees), id_)
+                sender = self.root(PAYER_BANK) if is_seizure else payer
+                return Payment(history, payer, tuple(payees), id_, sender)
 
             return await asyncio.gather(*map(prepare, histories))
 
@@ -171,7 +188,7 @@ class Scene:
         self.stack.callback(lambda: self.run(database.close()))
         return Books(database, self.net.file.genesis)
 
-    def _wait_for_books(self, height: int) -> None:
+    def wait_for_books(self, height: int) -> None:
         until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
 
     def _edge(self, url: str, folder: str) -> Edge:
@@ -187,5 +204,14 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+async def _record(wallet: Wallet, account: AccountId) -> ProvenRecord:
+    return await wallet.record(f"account/{account.hex()}")
+
+
+def _signer(scene: Scene, bank: str) -> LocalSigner:
+    return scene.net.signer(bank)
+
+
 def _wallet(scene: Scene, bank: str, account: AccountId) -> BlockingWallet:
-    return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, scene.signer))
+    signer = scene.shared(_signer, bank)
+    return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, signer))

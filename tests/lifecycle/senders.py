@@ -1,18 +1,25 @@
 """Adapters for the interfaces through which a payer orders, cancels and checks a payment."""
 
 import json
-import time
+from datetime import timedelta
 from typing import ClassVar
 
-from msgspec.structs import replace
 from web3 import Web3
 
-from tallystick.network.wire.transactions import Ruling, Transaction
-from tallystick.wallet.core import hold_builder, outcomes, tx_builder
+from tallystick.network.proofs.json_format import receipt_from_document
+from tallystick.network.wire.transactions import Instruction, Ruling, Transaction
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.wallet.core import hold_builder, outcomes
+from tests.lifecycle import drafts
 from tests.lifecycle.clients import Document, JavaScript, erc20
+from tests.lifecycle.drafts import single_leg
 from tests.lifecycle.histories import ASSET, History
 from tests.lifecycle.scene import PAYER_BANK, Scene
-from tests.lifecycle.views import Outcome, Payment, decimal, minor
+from tests.lifecycle.views import Account, Outcome, Payment, minor
+
+INSTRUCTIONS = {"split", "authorization", "deal", "queue", "redemption"}
+EVERYTHING = {"hold", "deadline", "short authorization", "seizure", *INSTRUCTIONS}
 
 
 class Sender:
@@ -40,95 +47,150 @@ class Sender:
         """Return the current outcome. The payment may have been sent through another interface."""
         raise NotImplementedError
 
+    def capture(self, payment: Payment, amount: str) -> None:
+        """Capture as the payee. An interface that cannot leaves this to the SDK."""
+        assert self.scene.wallet(payment.payees[0]).capture(self._reference(payment), amount)
 
-def single_leg(payment: Payment) -> tuple[str, str, str]:
-    """Return the payee, amount and asset as most interfaces take them."""
-    (payee,), (amount,) = payment.payees, payment.history.order.amounts
-    return payee.id.hex(), decimal(amount), ASSET
+    def void(self, payment: Payment) -> None:
+        assert self.scene.wallet(payment.payees[0]).void(self._reference(payment))
 
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-def _unsigned(scene: Scene, payment: Payment) -> Transaction:
-    order, (payee, amount, asset) = payment.history.order, single_leg(payment)
-    draft = (hold_builder.payment if order.may_wait else tx_builder.transfer)(
-        scene.wallet(payment.payer).wallet.terms,
-        account=payment.payer.id,
-        creditor=bytes.fromhex(payee),
-        amount=amount,
-        asset=asset,
-        id=payment.id,
-        now_ms=_now_ms(),
-        valid_for_ms=order.valid_for_s and order.valid_for_s * 1000,
-    )
-    return replace(draft, settle_by_ms=_now_ms() - 60_000) if order.is_overdue else draft
+    def _reference(self, payment: Payment) -> outcomes.Reference:
+        return self.scene.wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
 
 
 class Sdk(Sender):
-    features: ClassVar = {"hold", "deadline"}
+    features: ClassVar = EVERYTHING
 
     def send(self, payment: Payment) -> Outcome:
-        order, wallet = payment.history.order, self.scene.wallet(payment.payer)
-        if order.is_overdue:  # `pay` refuses a deadline that has already passed
-            outcome = wallet.send(wallet.sign(_unsigned(self.scene, payment)))
-        else:
-            options = {"may_wait": order.may_wait, "valid_for_s": order.valid_for_s}
-            outcome = wallet.pay(*single_leg(payment), id=payment.id, **options)
-        payment.digest = outcome.reference.digest
+        outcome = self._order(payment)
+        payment.id, payment.digest = outcome.reference.id, outcome.reference.digest
         return self._read(outcome)
 
+    def _order(self, payment: Payment) -> outcomes.Outcome:
+        order, wallet = payment.history.order, self.scene.wallet(payment.sender)
+        lifetime = drafts.lifetime(payment)
+        if order.is_overdue:  # `pay` refuses a deadline that has already passed
+            return wallet.send(wallet.sign(drafts.unsigned(self.scene, payment)))
+        if len(order.amounts) > 1:
+            until = lifetime if order.may_wait else None
+            return wallet.pay_split(
+                drafts.shares(payment), ASSET, id=payment.id, review_until=until
+            )
+        calls = {
+            "authorization": lambda leg: wallet.authorize(*leg, until=lifetime, id=payment.id),
+            "queue": lambda leg: wallet.queue_payment(*leg, latest=lifetime, id=payment.id),
+            "deal": lambda _: wallet.commit(drafts.deal(self.scene, payment)),
+            "seizure": lambda _: wallet.seize(drafts.unsigned(self.scene, payment)),
+            "redemption": lambda leg: wallet.redeem(*leg[1:], id=payment.id),
+            "payment": lambda leg: wallet.pay(
+                *leg, id=payment.id, may_wait=order.may_wait, valid_for_s=order.valid_for_s
+            ),
+        }
+        return calls[order.kind](single_leg(payment))
+
     def cancel(self, payment: Payment) -> None:
-        assert self.scene.wallet(payment.payer).cancel(payment.digest)
+        wallet = self.scene.wallet(payment.payer)
+        is_queued = payment.history.order.kind == "queue"
+        assert wallet.cancel_queued(payment.id) if is_queued else wallet.cancel(payment.digest)
 
     def outcome(self, payment: Payment) -> Outcome:
-        return self._read(self.scene.wallet(payment.payer).resolve(payment.payer.id, payment.id))
+        return self._read(self.scene.wallet(payment.sender).resolve(payment.sender.id, payment.id))
 
     def _read(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
         status = getattr(outcome, "state", type(outcome).__name__.lower())
         assert bool(outcome) == (status == "settled")
         reason = None if outcome else outcome.reason.code
-        return Outcome(status, reason, outcome.payment.amount_minor)
+        if outcome.payment is not None:
+            return Outcome(status, reason, outcome.payment.amount_minor)
+        own = (leg for leg in outcome.legs if leg.payer == outcome.reference.account)
+        return Outcome(status, reason, sum(leg.amount_minor for leg in own))
 
 
 class Cli(Sender):
-    EXIT_CODES: ClassVar = {"settled": 0, "rejected": 1, "expired": 1, "held": 3}
+    features: ClassVar = {"hold", *INSTRUCTIONS}
+    EXIT_CODES: ClassVar = {"settled": 0, "rejected": 1, "expired": 1, "held": 3, "queued": 3}
 
     def send(self, payment: Payment) -> Outcome:
-        order = payment.history.order
-        words = ["pay", *single_leg(payment), "--id", payment.id.hex()]
-        words += ["--may-wait"] if order.may_wait else []
-        words += ["--valid-for", order.valid_for_s] if order.valid_for_s else []
-        return self._run(payment, *words, "--account", payment.payer.id.hex())
+        return self._run(payment, *self._words(payment), "--account", payment.payer.id.hex())
+
+    def _words(self, payment: Payment) -> list[object]:
+        order, named = payment.history.order, ["--id", payment.id.hex()]
+        if len(order.amounts) > 1:
+            shares = (f"{payee}={amount}" for payee, amount in drafts.shares(payment).items())
+            return ["split", ASSET, *shares, *named, *["--review-days", 1] * order.may_wait]
+        leg = single_leg(payment)
+        match order.kind:
+            case "authorization":
+                return ["authorize", *leg, *named]
+            case "queue":
+                latest = f"{drafts.lifetime(payment) // timedelta(seconds=1)}s"
+                return ["queue", "pay", *leg, "--latest", latest, *named]
+            case "deal":
+                return ["deal", "commit", drafts.deal(self.scene, payment), "--yes"]
+            case "redemption":
+                return ["redeem", *leg[1:], *named]
+        validity = ["--valid-for", order.valid_for_s] if order.valid_for_s else []
+        return ["pay", *leg, *named, *["--may-wait"] * order.may_wait, *validity]
 
     def cancel(self, payment: Payment) -> None:
-        words = "waiting", "cancel", payment.digest.hex(), "--account", payment.payer.id.hex()
-        result = self.scene.command(payment.payer, *words)
-        assert result.exit_code == 0, result.output
+        if payment.history.order.kind == "queue":
+            self._succeed(payment.payer, "queue", "cancel", payment.id.hex())
+        else:
+            self._succeed(payment.payer, "waiting", "cancel", payment.digest.hex())
+
+    def capture(self, payment: Payment, amount: str) -> None:
+        self._succeed(payment.payees[0], "capture", self._authorization(payment), amount)
+
+    def void(self, payment: Payment) -> None:
+        self._succeed(payment.payees[0], "void", self._authorization(payment))
 
     def outcome(self, payment: Payment) -> Outcome:
-        return self._run(payment, "receipt", "show", payment.payer.id.hex(), payment.id.hex())
+        return self._run(payment, "receipt", "show", payment.sender.id.hex(), payment.id.hex())
+
+    def _authorization(self, payment: Payment) -> str:
+        (found,) = self._succeed(payment.payees[0], "authorizations")["authorizations"]
+        return found["authorization"]
+
+    def _succeed(self, account: Account, *words: object) -> Document:
+        result = self.scene.command(account, *words, "--account", account.id.hex())
+        assert result.exit_code == 0, result.output
+        return json.loads(result.stdout)
 
     def _run(self, payment: Payment, *words: object) -> Outcome:
-        result = self.scene.command(payment.payer, *words)
+        result = self.scene.command(payment.sender, *words)
         assert '"outcome"' in result.stdout, (result.output, result.exception)
         document = json.loads(result.stdout)
         status = document.get("state", document["outcome"])
         assert result.exit_code == self.EXIT_CODES[status]
-        return Outcome(status, document.get("reason"), minor(document["amount"]))
+        payment.id = bytes.fromhex(document["id"])  # a deal derives its own
+        own = [leg for leg in document.get("legs", ()) if leg["payer"] == document["account"]]
+        amount = sum(minor(each["amount"]) for each in own or [document])
+        return Outcome(status, document.get("reason"), amount)
 
 
 class Http(Sender):
     """A node's HTTP API. The SDK only builds and signs the bytes."""
 
-    features: ClassVar = {"hold", "deadline"}
+    features: ClassVar = EVERYTHING
 
     def send(self, payment: Payment) -> Outcome:
-        result = self._submit(payment, _unsigned(self.scene, payment))
+        result = self._submit(payment.sender, drafts.unsigned(self.scene, payment))
         return self._read(result, result["receipt"])
 
+    def capture(self, payment: Payment, amount: str) -> None:
+        self._resolve(payment, payment.payees[0], ResolveAction.CAPTURE, minor(amount))
+
+    def void(self, payment: Payment) -> None:
+        self._resolve(payment, payment.payees[0], ResolveAction.VOID)
+
+    def _resolve(self, payment: Payment, by: Account, action: ResolveAction, part: int = 0) -> None:
+        draft = drafts.resolution(self.scene, payment, by, action, part)
+        assert self._submit(by, draft)["status"] == "settled"
+
     def cancel(self, payment: Payment) -> None:
+        if payment.history.order.kind == "queue":
+            self._resolve(payment, payment.payer, ResolveAction.CANCEL)
+            return
         decision = hold_builder.decide(
             self.scene.wallet(payment.payer).wallet.terms,
             account=payment.payer.id,
@@ -138,35 +200,44 @@ class Http(Sender):
             amount_minor=payment.history.order.amounts[0],
             ruling=Ruling.CANCEL,
             id=payment.digest,
-            now_ms=_now_ms(),
+            now_ms=drafts.now_ms(),
         )
-        result = self._submit(payment, decision)
+        result = self._submit(payment.payer, decision)
         assert result["status"] == "settled"
 
     def outcome(self, payment: Payment) -> Outcome:
-        scene, name = self.scene, f"{payment.payer.id.hex()}/{payment.id.hex()}"
-        state = json.loads(scene.get(scene.node, f"/v1/transactions/{name}"))
-        return self._read(state, json.loads(scene.get(scene.node, f"/v1/receipts/{name}")))
-
-    def _submit(self, payment: Payment, draft: Transaction) -> Document:
-        token, raw = (
-            self.scene.net.token(PAYER_BANK),
-            self.scene.wallet(payment.payer).sign(draft).raw,
+        scene, name = self.scene, f"{payment.sender.id.hex()}/{payment.id.hex()}"
+        state, receipt = (
+            json.loads(scene.get(scene.node, f"/v1/{route}/{name}", payment.sender.bank))
+            for route in ("transactions", "receipts")
         )
+        return self._read(state, receipt)
+
+    def _submit(self, account: Account, draft: Transaction) -> Document:
+        token, raw = self.scene.net.token(account.bank), self.scene.wallet(account).sign(draft).raw
         reply = self.scene.node.submit(token, raw, wait="final")
         assert reply.status == 200, reply.body
         return reply.document["results"][0]
 
     def _read(self, state: Document, receipt: Document) -> Outcome:
         assert state["state"] == ("final" if receipt["outcome"]["final"] else "waiting")
-        return Outcome(
-            state["status"], state["reason"], int(receipt["transaction"]["amount_minor"])
-        )
+        recorded = receipt_from_document(receipt)
+        signed, moved = decode(recorded.transaction), sum(recorded.outcome.moved_minor)
+        asked = sum(signed.own_amounts) if isinstance(signed, Instruction) else signed.amount_minor
+        return Outcome(state["status"], state["reason"], moved or asked)
 
 
 class Npm(Sender):
+    """The npm package. It sends a split or an authorization only in response to a request."""
+
+    features: ClassVar = {"hold", "split", "authorization", "short authorization"}
+
     def send(self, payment: Payment) -> Outcome:
         order = payment.history.order
+        if order.features - {"hold"}:
+            options = {"mayWait": order.may_wait or order.kind == "authorization"}
+            text = drafts.request(self.scene, payment)
+            return self._call(payment, "payRequest", text, None, options)
         options = {"id": payment.id.hex(), "mayWait": order.may_wait}
         options["validForMs"] = order.valid_for_s and order.valid_for_s * 1000
         return self._call(payment, "pay", *single_leg(payment), options)
@@ -178,13 +249,16 @@ class Npm(Sender):
         return self._call(payment, "outcomeOf", payment.id.hex())
 
     def _call(self, payment: Payment, method: str, *arguments: object) -> Outcome:
-        found = self.scene.shared(JavaScript).call(payment.payer, method, *arguments)
+        found = self.scene.shared(JavaScript).call(payment.sender, method, *arguments)
+        payment.id = bytes.fromhex(found["id"])  # a request derives its own
         status, reason, paid = found["status"], found["reason"], found["status"] == "SETTLED"
         assert found["final"] == (status not in ("HELD", "QUEUED"))
         verdict = {"ok": found["final"], "paid": paid, "status": status, "reason": reason}
         assert found["verdict"] == verdict
-        assert minor(found["moved"]) == (minor(found["amount"]) if paid else 0)
-        return Outcome(status.lower(), reason, minor(found["amount"]))
+        assert bool(minor(found["moved"])) == paid
+        if not found["capturer"]:
+            assert minor(found["moved"]) == (minor(found["amount"]) if paid else 0)
+        return Outcome(status.lower(), reason, minor(found["moved" if paid else "amount"]))
 
 
 class Erc20(Sender):

@@ -17,6 +17,15 @@ class Outcome(NamedTuple):
     amount: int
 
 
+class Verdict(NamedTuple):
+    """What a verifier concludes from a receipt."""
+
+    status: str
+    reason: str | None
+    paid: list[int]
+    """The amount that each leg paid. Empty unless the payment settled."""
+
+
 class Entry(NamedTuple):
     """A line in an account's history."""
 
@@ -90,6 +99,8 @@ class Payment:
     payer: Account
     payees: tuple[Account, ...]
     id: PaymentId
+    sender: Account
+    """The account that signs: the payer or, for a seizure, its bank's root account."""
     digest: bytes = b""
     response: Outcome | None = None
     """What the sender returned when the payment was ordered."""
@@ -100,11 +111,26 @@ class Payment:
 
     @property
     def first_outcome(self) -> Outcome:
-        return Outcome(*self.history.payer[0][:3])
+        return _outcome_of(self._own_steps[: len(self.history.order.amounts)])
 
     @property
     def outcome(self) -> Outcome:
-        return Outcome(*self.history.payer[-1][:3])
+        return _outcome_of(self._own_steps[-len(self.history.order.amounts) :])
+
+    @property
+    def verdict(self) -> Verdict:
+        """What the receipt proves."""
+        is_settled = self.outcome.status == "settled"
+        steps = self._own_steps[-len(self.history.order.amounts) :] if is_settled else []
+        return Verdict(*self.outcome[:2], [step.amount for step in steps])
+
+    @property
+    def _own_steps(self) -> list[Step]:
+        return [step for step in self.history.payer if step.booked <= 0]
+
+
+def _outcome_of(legs: list[Step]) -> Outcome:
+    return Outcome(legs[0].status, legs[0].reason, sum(leg.amount for leg in legs))
 
 
 def minor(amount: str | Decimal) -> int:
