@@ -12,6 +12,7 @@ from tallystick.services.books.config import load_config
 from tallystick.services.books.sharding import resharding
 from tallystick.testing import running_network
 from tallystick.wallet.errors import NotAccepted
+from tallystick.wallet.transport.network_file import NetworkFile
 
 pytestmark = pytest.mark.slow
 
@@ -38,6 +39,7 @@ def test_a_shard_serves_its_bank_and_gains_another(
         file.write_text(
             json.dumps(json.loads(file.read_text()) | {"books": [], "book_shards": shards})
         )
+        network.file = NetworkFile.load(file)
 
         network.start_books()
         network.fund(network.account("bank-b"), "9.00")
