@@ -115,7 +115,7 @@ def webhook_events(scene: Scene, bank: str) -> list[Document]:
 
     until(is_delivered)
     events = [event for key, event in list(receiver.events.items()) if key.startswith(path)]
-    return sorted(events, key=lambda event: parse_place(event["place"]))
+    return sorted(events, key=lambda event: (parse_place(event["place"]), event.get("leg", 0)))
 
 
 def kafka_events(scene: Scene) -> list[Document]:

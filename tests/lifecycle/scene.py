@@ -109,21 +109,34 @@ class Scene:
             if sender.supports(history)
         ]
         payments = self.run(self._open_accounts([history for _, history in plan]))
-        for (name, history), payment in zip(plan, payments, strict=True):
-            self.payments[name, history.name] = payment
-            for action in history.before:
-                act(self, action, senders[name], payment)
-            payment.response = senders[name].send(payment)
-        self.wait_for_books(self.reviewer.balance(confirmed=True).height)
-        for (name, history), payment in reversed(list(zip(plan, payments, strict=True))):
-            for action in history.actions:
-                act(self, action, senders[name], payment)
+        self.payments = {
+            (name, history.name): payment
+            for (name, history), payment in zip(plan, payments, strict=True)
+        }
+        # Only four accounts of a bank can queue at once, so those histories take turns. The one
+        # that stays queued goes last.
+        later = [it for it in histories if it.order.kind == "queue" and "expire" not in it.actions]
+        self._play_round([(name, history) for name, history in plan if history not in later])
+        for turn in sorted(later, key=lambda each: not each.actions):
+            self._play_round([(name, history) for name, history in plan if history == turn])
         marked = [self.payments[read, history.name] for history in histories]
         for payment in marked:
             lift_restrictions(self, payment)
         self.height = self.run(self._mark([each for one in marked for each in one.accounts]))
         self.wait_for_books(self.height)
         self._last_day = datetime.now(UTC).date()
+
+    def _play_round(self, plan: list[tuple[str, History]]) -> None:
+        """Send every order, and then take the actions, with the first orders' last."""
+        for name, history in plan:
+            sender, payment = self.senders[name], self.payments[name, history.name]
+            for action in history.before:
+                act(self, action, sender, payment)
+            payment.response = sender.send(payment)
+        self.wait_for_books(self.reviewer.balance(confirmed=True).height)
+        for name, history in reversed(plan):
+            for action in history.actions:
+                act(self, action, self.senders[name], self.payments[name, history.name])
 
     def _prepare_network(self) -> None:
         net, key = self.net, LocalSigner.generate()

@@ -102,6 +102,8 @@ class Sdk(Sender):
         reason = None if outcome else outcome.reason.code
         if outcome.payment is not None:
             return Outcome(status, reason, outcome.payment.amount_minor)
+        if not outcome.legs:  # a redemption has no payee
+            return Outcome(status, reason, decode(outcome.receipt.transaction).amount_minor)
         own = (leg for leg in outcome.legs if leg.payer == outcome.reference.account)
         return Outcome(status, reason, sum(leg.amount_minor for leg in own))
 
