@@ -208,7 +208,8 @@ class Settling(Actions):
         return [self.split(payer, *((each, self._amount()) for each in payees), options=options)]
 
     def authorize_payment(self) -> list[Transaction]:
-        made = self.authorize(*self._anyone(2), self._amount())
+        payer, payee = self._anyone(2)
+        made = self.authorize(payer, payee, self._amount())
         at_once = self.resolve(made.capturer, made, ResolveAction.CAPTURE, 1)
         return [made, at_once] if self.draw.random() < 0.2 else [made]
 

@@ -17,7 +17,7 @@ CASES = {
     "ManageQueue SETTLED",
     "SetCalendar SETTLED",
 }
-RICH = (2, 9)
+RICH = 9, 2
 """The offsets of PBFT seeds that cover every case together."""
 
 
