@@ -61,7 +61,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
     except (OperationalError, OSError) as error:
         display.finish()
         message = error_text(error)
-        if isinstance(error, FolderInUse):
+        if isinstance(error.__context__, FolderInUse):
             message = "the node is running: pass --token to read its blocks through its API"
         fail(as_json, message)
     seconds, written = display.finish(), exporter.written
