@@ -19,6 +19,11 @@ _ERASURE_LOGS_LOST = (
     "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
     " with `tallystick people repair --certificate FILE`, and place later legal holds again."
 )
+_SCREENING_RESTORED = (
+    "Warning: decisions on sanctions hits since the backup are missing from the cases. Before you"
+    " start the fraud service, import the current sanctions lists. Then check the blocked amounts"
+    " with `tallystick fraud screening payments`."
+)
 
 books_app = typer.Typer(
     no_args_is_help=True,
@@ -215,6 +220,8 @@ def restore(
         with closing(open_vault(settings, config)) as vault:
             done = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
         warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
+        if done.screening.is_screening and not keys_only:
+            warnings.append(_SCREENING_RESTORED)
         if done.repaired.remaining:
             raise CommandError(
                 "REPAIR_INCOMPLETE",
@@ -227,6 +234,11 @@ def restore(
         f"Restored the backup of {created_at}.",
         f"Records deleted again because of later erasures: {done.repaired.records:,}.",
     ]
+    if done.screening.lists or done.screening.hits:
+        lines.append(
+            f"Kept from the replaced store: newer sanctions lists ({done.screening.lists:,}) and "
+            f"later confirmations of cleared hits ({done.screening.hits:,})."
+        )
     if done.previous_store is not None:
         lines.append(
             f"The previous store was moved to {done.previous_store}. Delete it after checking the "
@@ -238,6 +250,9 @@ def restore(
         "records_erased": done.repaired.records,
         "previous_store": None if done.previous_store is None else str(done.previous_store),
         "erasure_log_found": done.knew_erasures,
+        "sanctions_lists_kept": done.screening.lists,
+        "confirmed_hits_kept": done.screening.hits,
+        "warnings": warnings,
     }
     print_result(as_json, document, *lines)
 

@@ -193,31 +193,49 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
     async def read(books: "Books", number: int, _: "FraudConfig") -> "list[BlockedAmount]":
         return await books.ask(blocked_amounts, Viewer("screening", participant=number))
 
-    found, lines = list(map(_blocked_document, _run(config, bank, as_json, read))), []
-    for each in found:
+    amounts = _run(config, bank, as_json, read)
+    found, lines = list(map(_blocked_document, amounts)), []
+    for blocked, each in zip(amounts, found, strict=True):
         lines.append("{step:8}{amount} {asset} on account {account}".format_map(each))
-        lines.append(f"        {each['command'] or 'Clear or confirm the hit in its case.'}")
+        lines += [f"        {line}" for line in _next_step_lines(blocked)]
     print_result(as_json, {"payments": found}, *(lines or ["No amount is blocked by a hit."]))
 
 
-def _blocked_document(blocked: "BlockedAmount") -> dict[str, str]:
+def _next_step_lines(blocked: "BlockedAmount") -> list[str]:
+    commands = _commands(blocked)
+    if blocked.hits:
+        return [commands.get(blocked.step, "Clear or confirm the hit in its case.")]
+    return [
+        "No case has this hit, for example after a restore. Review the payee, then run one of:",
+        *commands.values(),
+    ]
+
+
+def _commands(blocked: "BlockedAmount") -> dict[str, str]:
+    """Return the commands that release and seize a blocked amount."""
     from tallystick.network.wire.money import format_amount
 
     restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
     amount = format_amount(restriction.amount_minor, asset.exponent)
     grounds = f"--reference {restriction.reference.hex()}"
-    commands = {
+    return {
         "release": f"tallystick controls lift {account} --only block {grounds}",
         "seize": f"tallystick controls seize {account} {amount} {asset.code} {grounds} "
         "--to BLOCKED_ACCOUNT --cosigner REVIEWER --approvals seizure.json",
     }
+
+
+def _blocked_document(blocked: "BlockedAmount") -> dict[str, str]:
+    from tallystick.network.wire.money import format_amount
+
+    restriction, asset = blocked.restriction, blocked.asset
     return {
         "step": blocked.step,
-        "amount": amount,
+        "amount": format_amount(restriction.amount_minor, asset.exponent),
         "asset": asset.code,
-        "account": account,
+        "account": blocked.account.hex(),
         "reference": restriction.reference.hex(),
-        "command": commands.get(blocked.step, ""),
+        "command": _commands(blocked).get(blocked.step, ""),
     }
 
 

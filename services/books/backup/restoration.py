@@ -3,7 +3,7 @@ after the backup is erased again.
 
 1. Verify the backup, and check that no service is running.
 2. Merge the backup's keys into the key database, and log every known erasure there.
-3. Replace the books database (the store).
+3. Replace the books database (the store), keeping newer sanctions lists (`screening_state`).
 4. Repair: carry out the logged erasures in the restored store, and rebuild its search tokens.
 
 Each step can be repeated. After a crash before the end of step 4, the books service refuses to
@@ -12,7 +12,7 @@ start or raises an alert, and running the restore again completes it.
 
 import asyncio
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,6 +23,12 @@ from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.services.books import key_reconciliation
 from tallystick.services.books.backup.creation import identity_of
 from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, read_manifest, verify
+from tallystick.services.books.backup.screening_state import (
+    KeptScreening,
+    ScreeningState,
+    keep_screening,
+    read_screening,
+)
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import Store, store_at
 from tallystick.services.books.database import open_database
@@ -59,6 +65,7 @@ class Restored:
     """Where the replaced SQLite file was kept."""
     knew_erasures: bool
     """False if the key database and the store were both lost, or were created after that loss."""
+    screening: KeptScreening
 
 
 async def restore(
@@ -74,13 +81,25 @@ async def restore(
     store, manifest = store_at(url), read_manifest(source.folder)
     if manifest.network != genesis_hash(genesis).hex():
         raise OperationalError(f"{source.folder} is a backup from a different network")
+    replaced = await asyncio.to_thread(_screening_in, store, manifest)
     previous, knew = await asyncio.to_thread(_restore_files, store, vault, manifest, source)
     books = Books(open_database(url), genesis, vault=vault)
     try:
         await key_reconciliation.prepare(books)
-        return Restored(await key_reconciliation.repair(books, kinds, wait_s=0), previous, knew)
+        kept = await books.database.keep(keep_screening, replaced)
+        repaired = await key_reconciliation.repair(books, kinds, wait_s=0)
+        return Restored(repaired, previous, knew, kept)
     finally:
         await books.database.close()
+
+
+def _screening_in(store: Store, manifest: Manifest) -> ScreeningState:
+    """Return what the current store screens, or nothing if it is lost or of another network."""
+    with suppress(OperationalError):  # damage must not prevent the restore that repairs it
+        network, _ = store.peek(identity_of) or (None, None)
+        if network is not None and network.hex() == manifest.network:
+            return store.peek(read_screening) or ScreeningState()
+    return ScreeningState()
 
 
 def _restore_files(

@@ -21,7 +21,12 @@ from tallystick.services.books.backup.stores import store_at
 from tallystick.services.books.database import open_database
 from tallystick.services.books.erasure import erase, subject_data
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store import notes, payment_references
+from tallystick.services.books.store import (
+    notes,
+    payment_references,
+    screening_hits,
+    screening_lists,
+)
 from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
 from tallystick.services.personal_data.identifiers import account_mark, name_mark
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
@@ -301,3 +306,46 @@ def test_the_password_stays_off_the_command_line(url):
     address, environment = client_settings(url)
     assert address == "postgresql://u@a:1,b:2/d?target_session_attrs=read-write"
     assert environment["PGPASSWORD"] == "p@ss"
+
+
+async def test_a_restore_keeps_newer_sanctions_lists_and_later_confirmations(site):
+    def publish(store, name, now_ms):
+        version = screening_lists.ListVersion(
+            BANK.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
+        )
+        screening_lists.put_list(store, version, b"content %d" % now_ms)
+
+    def earlier(store, vault):
+        publish(store, "un", 1)
+        party = screening_hits.ScreenedParty("Oskel Varnik", "payee")
+        ids = [screening_hits.add_hit(store, vault, BANK.bank, party, (), at).id for at in range(3)]
+        for each in ids[:2]:
+            screening_hits.clear_hit(store, BANK.bank, each.hex(), 4)
+        return ids
+
+    def later(store):
+        publish(store, "un", 5)
+        publish(store, "eu", 6)
+        for each in ids[1:]:
+            screening_hits.confirm_hit(store, BANK.bank, each.hex(), 7)
+
+    def screened(store, vault):
+        lists = screening_lists.list_versions(store)
+        states = [each.state for each in screening_hits.hits(store, vault, BANK.bank, ids)]
+        return {each.name: screening_lists.content_of(store, each) for each in lists}, states
+
+    async with site.running() as books:
+        ids = await books.database.keep(earlier, books.keys)
+        backup = await asyncio.to_thread(site.back_up)
+        await books.database.keep(later)
+    for _ in range(2):  # a restore can be repeated
+        assert (await site.restore(backup)).screening == (2, 1, True)
+    async with site.running() as books:
+        assert await books.database.read(screened, books.keys) == (
+            {"eu": b"content 6", "un": b"content 5"},
+            ["cleared", "confirmed", "open"],
+        )
+        await books.database.keep(publish, "un", 8)
+        newest = await asyncio.to_thread(site.back_up)
+        await books.database.keep(publish, "un", 2)
+    assert (await site.restore(newest)).screening == (0, 0, True)

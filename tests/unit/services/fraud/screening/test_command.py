@@ -2,13 +2,15 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli import fraud_app
+from tallystick.cli import fraud_app, fraud_screening
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database import open_database
+from tallystick.services.books.queries.blocked_amounts import BlockedAmount
 from tests.books.ledgers import ALDER, Town
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 
@@ -81,3 +83,18 @@ def test_evaluate_lists_the_missed_matches(screening):
     file = "".join(["name1,name2,is_match\n", *pairs, "Ted Quill,Edward Quill,true\n"])
     code, output = screening("evaluate", "eu.csv", file=file, bank=None)
     assert (code, "precision 1.000, recall 0.800" in output, "line 6" in output) == (0, True, True)
+
+
+@pytest.mark.parametrize(("hits", "has_case"), [({"ab"}, True), (set(), False)])
+def test_an_amount_whose_hit_was_lost_is_listed_with_both_commands(
+    screening, monkeypatch, hits, has_case
+):
+    asset = SimpleNamespace(code="USD", exponent=2)
+    restriction = SimpleNamespace(
+        accounts=(bytes(20),), asset=asset, amount_minor=500, reference=bytes(32)
+    )
+    blocked = BlockedAmount(restriction, frozenset(hits), "review")
+    monkeypatch.setattr(fraud_screening, "_run", lambda *_: [blocked])
+    _, output = screening("payments")
+    assert ("in its case" in output) == has_case
+    assert ("controls lift" in output and "controls seize" in output) != has_case
