@@ -249,6 +249,8 @@ def fraud_service(settings: "FraudConfig", config: Path, name: str) -> Service:
                     f"{kept}, which must be read-only for it; put `state` and the books "
                     "database in separate directories"
                 )
+    if settings.customers is not None:
+        readable += (resolve_safely(settings.customers),)
     secrets = (settings.keystore, settings.password_file)
     return Service(
         unit=unit_name(name or config.parent.name),

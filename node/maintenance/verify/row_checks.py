@@ -21,6 +21,7 @@ from tallystick.contracts.state import (
     PARTICIPANT,
     Account,
 )
+from tallystick.network.proofs.business_calendar import CALENDAR, CALENDAR_RECORD
 from tallystick.network.proofs.checkpoints import KEPT
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
@@ -38,6 +39,7 @@ from tallystick.network.proofs.expiry_windows import (
     window_record,
 )
 from tallystick.network.proofs.pending_records import DEAL, DEAL_RECORD, PENDING, PENDING_RECORD
+from tallystick.network.proofs.queue_records import NETTING, NETTING_RECORD, QUEUE, QUEUE_RECORD
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import EngineName
@@ -66,6 +68,9 @@ _RECORD_CODECS = (
     (BANK_LIMITS, POLICY_RECORD),
     (PENDING, PENDING_RECORD),
     (DEAL, DEAL_RECORD),
+    (QUEUE, QUEUE_RECORD),
+    (NETTING, NETTING_RECORD),
+    (CALENDAR, CALENDAR_RECORD),
 )
 
 

@@ -181,7 +181,7 @@ def require_sign_in(handler: PageHandler) -> Handler:
 
 
 _PERSONAL_SECTIONS: Final = frozenset(
-    {"", "accounts", "compliance", "payees", "payments", "pending", "search", "waiting"}
+    {"", "accounts", "compliance", "payees", "payments", "pending", "queue", "search", "waiting"}
 )
 """The first path segments of the pages that can show personal data. Case pages log themselves."""
 _FILES: Final = ("/file", "/receipt", "/proven")

@@ -137,6 +137,7 @@ def test_the_fraud_service_writes_its_state_and_the_books_and_no_model(founded: 
     assert service.command[1:3] == ("fraud", "run")
     assert service.private == (founded / "score.json", founded / "score.password")
     assert service.readable == (founded / "models",)
+    assert founded / "kinds.csv" in scorer(founded, 'customers = "kinds.csv"').readable
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,7 @@ from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
+from tallystick.node.maintenance.verify.row_checks import row_fault
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.core.controlled import Controlled
 from tests.unit.node.core.waiting import SHORT, Waiting
@@ -140,3 +141,8 @@ def test_a_client_gets_the_final_outcome_of_an_instruction_that_ends_in_its_own_
     assert (first.height, len(outcomes)) == (second.height, 3)
     assert outcomes[first.index].status == Status.SETTLED
     assert latest(lab.core(1).ledger, outcomes[0]).outcome == outcomes[first.index]
+
+
+@pytest.mark.parametrize("name", [b"pending/x", b"queue/x", b"netting/USD", b"calendar/USD"])
+def test_the_first_depth_of_verification_decodes_the_records_of_later_levels(name: bytes) -> None:
+    assert row_fault(schema.RECORD + name, b"damaged", "pbft") is not None

@@ -112,13 +112,13 @@ def test_nobody_else_sees_a_trace_of_the_case(stage, officer):
 
 
 def test_the_access_log_records_sign_ins_views_and_decisions(stage, token, officer):
-    for path in ("/cases/1", "/cases/1", "/search?q=Velkasz"):
+    for path in ("/cases/1", "/cases/1", "/search?q=Velkasz", "/queue"):
         officer.open(path, HX_Request="true")
     stage.get("/v1/payees", token)
     entries = [(each["action"], each["subject"]) for each in log(stage, token, "&user=anna.keller")]
     assert entries[-1] == ("sign_in", "access token")
     assert entries.count(("view", "/cases/1")) == 1
-    assert {("view", "/search"), ("view", "/v1/payees")} <= set(entries)
+    assert {("view", "/search"), ("view", "/queue"), ("view", "/v1/payees")} <= set(entries)
     assert ("decision", "case 1 event 9: decided") in entries
     assert "entries are consistent" in officer.open("/access-log?verify=yes").text
     at_birch = log(stage, stage.token("read:own compliance", BIRCH))
