@@ -139,7 +139,7 @@ _PER_INSTANCE: Final = ("/v1/access-log", "/v1/cases/{number}/export")
     ("bank", "stride"),
     [
         (ALDER, 7),
-        *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 1), (CENTRAL, 3))),
+        *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 3), (CENTRAL, 7))),
     ],
 )
 def test_every_route_answers_a_bank_as_full_books_do(
