@@ -52,7 +52,12 @@ def sender_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
 
 
 def reader_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
-    return [(name, row.name) for name in READERS for row in histories]
+    return [
+        (name, row.name)
+        for name, reader in READERS.items()
+        for row in histories
+        if row.order.kind not in reader.except_kinds
+    ]
 
 
 def check_sender(scene: Scene, interface: str, history: str) -> None:

@@ -81,6 +81,8 @@ class Step(NamedTuple):
     """The change of the available balance."""
     booked: int = 0
     """The change of the booked balance, which includes reserved funds."""
+    netted: int = 0
+    """Later credits of the same netting pass, which this entry's balance already includes."""
 
 
 @dataclass(frozen=True)
@@ -366,7 +368,7 @@ QUEUE_HISTORIES = (
         before=("appoint settlement account",),
         funds=10_00,
         actions=("offset",),
-        payer=(queued(50_30), paid(50_30), *received(45_00)),
+        payer=(queued(50_30), paid(50_30)._replace(netted=45_00), *received(45_00)),
         payees=((queued(45_00), *received(50_30), paid(45_00)),),
     ),
     History(

@@ -61,14 +61,20 @@ class Reader:
     view: str
     reduce: Callable[[Any], object]
     """Reduces the expected value to what the interface can express."""
+    except_kinds: tuple[str, ...] = ()
+    """The kinds of order that the interface does not report."""
 
 
 READERS: dict[str, Reader] = {}
 
 
-def reads(view: str, reduce: Callable[[Any], object] = lambda whole: whole) -> Callable:
+def reads(
+    view: str,
+    reduce: Callable[[Any], object] = lambda whole: whole,
+    except_kinds: tuple[str, ...] = (),
+) -> Callable:
     def register(read: Callable) -> Callable:
-        READERS[read.__name__] = Reader(read, view, reduce)
+        READERS[read.__name__] = Reader(read, view, reduce, except_kinds)
         return read
 
     return register
@@ -308,7 +314,7 @@ def proven_statement(scene: Scene, account: Account) -> tuple[int, int, int]:
 # JavaScript and web3
 
 
-@reads("outcome")
+@reads("outcome", except_kinds=("seizure", "redemption"))
 def javascript(scene: Scene, payment: Payment) -> Outcome:
     return Npm(scene).outcome(payment)
 

@@ -23,7 +23,7 @@ class Verdict(NamedTuple):
     status: str
     reason: str | None
     paid: list[int]
-    """The amount that each leg paid. Empty unless the payment settled."""
+    """The amount that each leg paid. Empty unless it settled and has a payee."""
 
 
 class Entry(NamedTuple):
@@ -66,7 +66,7 @@ class Account:
     def entries(self) -> list[Entry]:
         balances = accumulate(step.moved for step in self.steps)
         return [
-            Entry(step.status, step.reason, step.amount, step.moved, balance)
+            Entry(step.status, step.reason, step.amount, step.moved, balance + step.netted)
             for step, balance in zip(self.steps, balances, strict=True)
         ]
 
@@ -120,8 +120,8 @@ class Payment:
     @property
     def verdict(self) -> Verdict:
         """What the receipt proves."""
-        is_settled = self.outcome.status == "settled"
-        steps = self._own_steps[-len(self.history.order.amounts) :] if is_settled else []
+        is_paid = self.outcome.status == "settled" and self.payees
+        steps = self._own_steps[-len(self.history.order.amounts) :] if is_paid else []
         return Verdict(*self.outcome[:2], [step.amount for step in steps])
 
     @property
