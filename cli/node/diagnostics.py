@@ -13,7 +13,6 @@ from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bea
 from tallystick.cli.options import Config, Json, settings_of
 from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import write_output
-from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig
 
@@ -55,6 +54,11 @@ def list_evidence(
     Exit codes: 0 if the node responded, with or without evidence, 1 if its response is missing or
     invalid.
     """
+    from tallystick.network.proofs.equivocation_file import (
+        evidence_from_document,
+        evidence_to_bytes,
+    )
+
     settings = settings_of(config, as_json)
     bearer = read_bearer_token(token, as_json)
     documents = _all_evidence(settings, bearer, as_json)

@@ -5,16 +5,16 @@
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.doctor.service_user import check_as
 from tallystick.cli.options import Config, Json, settings_of
 from tallystick.cli.output import error_text, fail, print_result, show
-from tallystick.cli.systemd.installer import check_paths_visible, place
-from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
+
+if TYPE_CHECKING:
+    from tallystick.cli.systemd.unit_files import Service
 
 BooksConfigFile = Annotated[Path, typer.Option("--config", help="Path to books.toml.")]
 Name = Annotated[
@@ -162,7 +162,7 @@ def install_fraud(
     _install_one(lambda: fraud_service(load_config(config), config, name), only_print, as_json)
 
 
-def _install_one(make: Callable[[], Service], only_print: bool, as_json: bool) -> None:
+def _install_one(make: Callable[[], "Service"], only_print: bool, as_json: bool) -> None:
     """Install the service that `make` returns, or exit with the message of its
     `OperationalError`.
     """
@@ -184,9 +184,12 @@ def _need_root(only_print: bool, as_json: bool) -> None:
 
 
 def _install(
-    service: Service, only_print: bool, as_json: bool, tasks: Sequence[Service] = ()
+    service: "Service", only_print: bool, as_json: bool, tasks: Sequence["Service"] = ()
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
+    from tallystick.cli.doctor.service_user import check_as
+    from tallystick.cli.systemd.installer import check_paths_visible, place
+
     try:
         if only_print:
             texts = [service.text, *(part for task in tasks for part in (task.text, task.timer))]

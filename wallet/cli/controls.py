@@ -20,7 +20,6 @@ from tallystick.wallet.cli.options import Amount, Json
 from tallystick.wallet.cli.output import reporting_errors, show_json
 from tallystick.wallet.cli.submission import Sender, Sending
 from tallystick.wallet.cli.wallet_factory import read_secret
-from tallystick.wallet.core import control_builder
 from tallystick.wallet.errors import BadFile, NotFound
 
 if TYPE_CHECKING:
@@ -256,6 +255,8 @@ def link(
 
     A link is permanent: an account can never move to another customer.
     """
+    from tallystick.wallet.core import control_builder
+
     if (number is None, customer_key is None) != (same_as is not None,) * 2:
         raise typer.BadParameter("pass either --number with --customer-key, or --same-as")
 
@@ -277,6 +278,8 @@ def new_key(
     json: Json = False,
 ) -> None:
     """Create the bank's secret key for customer pseudonyms. Do this once, and back the key up."""
+    from tallystick.wallet.core import control_builder
+
     with reporting_errors(json):
         key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
         write_output(file, f"{key}\n".encode(), private=True, replace=False)
@@ -288,6 +291,8 @@ def new_key(
 
 
 def _read_key(file: Path) -> bytes:
+    from tallystick.wallet.core import control_builder
+
     try:
         key = bytes.fromhex(read_secret(file))
     except ValueError:

@@ -14,7 +14,6 @@ from tallystick.wallet.cli.outcome_output import show_outcome
 from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_table
 from tallystick.wallet.cli.submission import Sending, send
 from tallystick.wallet.core.outcomes import Interim, Reference
-from tallystick.wallet.core.queue_builder import priority_of
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import OutcomeUnknown
 from tallystick.wallet.tabular.typed_times import DATE, date_in, duration_in, time_of_day
@@ -72,6 +71,8 @@ def pay(
 
     The exit codes are the same as for `pay`. A queued payment exits with 3: it is not final.
     """
+    from tallystick.wallet.core.queue_builder import priority_of
+
     times = _typed_time(earliest, "--earliest", time()), _typed_time(latest, "--latest", time.max)
 
     async def call(wallet: "Wallet") -> "Outcome":
@@ -183,6 +184,8 @@ def priority_(
     sender: Sending,
 ) -> None:
     """Change a queued payment's priority. It goes behind the others of that priority."""
+    from tallystick.wallet.core.queue_builder import priority_of
+
     sender.send(
         lambda wallet: wallet.set_priority(
             _named(wallet, payment, payer),

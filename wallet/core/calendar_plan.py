@@ -6,8 +6,7 @@ The ledger knows only instants, so daylight saving time is resolved here, for ea
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
-from typing import Final
-from zoneinfo import ZoneInfo, available_timezones
+from typing import TYPE_CHECKING, Final
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
@@ -15,6 +14,9 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import BusinessDay, calendar_fault, date_number
 from tallystick.wallet.errors import own_errors
 from tallystick.wallet.tabular.typed_times import date_in, time_of_day
+
+if TYPE_CHECKING:
+    from zoneinfo import ZoneInfo
 
 WEEKDAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 PERIOD_DAYS_MAX: Final = 3_660
@@ -94,8 +96,10 @@ def business_days(
     return days
 
 
-def zone_named(name: str) -> ZoneInfo:
+def zone_named(name: str) -> "ZoneInfo":
     """Return the time zone with this name or city, ignoring case, or raise `Refused`."""
+    from zoneinfo import ZoneInfo, available_timezones
+
     wanted, names = name.strip().replace(" ", "_").casefold(), sorted(available_timezones())
     found = [each for each in names if each.casefold() == wanted] or [
         each for each in names if each.casefold().endswith(f"/{wanted}")
@@ -109,7 +113,7 @@ def zone_named(name: str) -> ZoneInfo:
     return ZoneInfo(found[0])
 
 
-def _instant_ms(day: date, offset: timedelta, zone: ZoneInfo) -> int:
+def _instant_ms(day: date, offset: timedelta, zone: "ZoneInfo") -> int:
     """Convert a wall-clock time, given as an offset from midnight, to Unix milliseconds."""
     return round((datetime.combine(day, time(), zone) + offset).timestamp()) * 1_000
 
