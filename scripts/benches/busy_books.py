@@ -127,8 +127,8 @@ INSERT INTO accounts_1 (number, account, participant, serial, tier, opened, addr
 SELECT :busy + x, CASE x WHEN 0 THEN :account ELSE randomblob(20) END, 2, x + 1, 2, 0, randomblob(20) FROM c;
 
 WITH RECURSIVE p(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM p WHERE x < :n - 1)
-INSERT INTO payments_1 (position, kind, payer, payee, asset, amount_minor, status, reason, cause, id, id_end, digest_end, findings)
-SELECT PLACE, 3, iif(x % 2, :busy, :busy + 1 + x % :customers), iif(x % 2, :busy + 1 + x % :customers, :busy), 1, 100, 1, 0, 0,
+INSERT INTO payments_1 (position, leg, kind, payer, payee, asset, amount_minor, status, reason, cause, id, id_end, digest_end, findings)
+SELECT PLACE, 0, 3, iif(x % 2, :busy, :busy + 1 + x % :customers), iif(x % 2, :busy + 1 + x % :customers, :busy), 1, 100, 1, 0, 0,
 randomblob(32), random(), random(), NULL FROM p;
 
 WITH RECURSIVE p(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM p WHERE x < :n - 1)

@@ -93,7 +93,7 @@ class Ledger:
             customer = BUSY_NUMBER + 1 + x % CUSTOMERS
             parties = (BUSY_NUMBER, customer) if pays else (customer, BUSY_NUMBER)
             ids = draw.randbytes(32), draw.getrandbits(60), draw.getrandbits(60)
-            payments.append((place, 3, *parties, 1, 100, 1, 0, 0, *ids, None))
+            payments.append((place, 0, 3, *parties, 1, 100, 1, 0, 0, *ids))
             moved, balance = (-100, SPARE_MINOR) if pays else (100, SPARE_MINOR + 100)
             sums = x + 1, 100 * ((x + 1) // 2)
             entries.append((BUSY_NUMBER, 1, place, 1 - pays, customer, moved, balance, *sums))
@@ -103,7 +103,10 @@ class Ledger:
         block = self.height, self.time_ms, draw.randbytes(32), PER_BLOCK
         file.execute("INSERT INTO blocks_1 VALUES (?, ?, ?, ?)", block)
         file.executemany(
-            "INSERT INTO payments_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", payments
+            "INSERT INTO payments_1 (position, leg, kind, payer, payee, asset, amount_minor, "
+            "status, reason, cause, id, id_end, digest_end) "
+            "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            payments,
         )
         file.executemany("INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", entries)
         file.execute("UPDATE generations SET height = ?", (self.height,))
