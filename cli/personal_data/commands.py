@@ -82,7 +82,9 @@ def export(
         check_writable(output, private=True)
         known = await subject_data(books, KINDS, await _find_person(books, person))
         await _log_access(books, "export", known.subject.ids[0])
-        document = document_of(known, settings.keep_years, datetime.now(UTC).date())
+        # A legal hold would tell the person that they, or a counterparty, are under investigation.
+        disclosed = replace(known, hold=None, protected=0)
+        document = document_of(disclosed, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
             lines = await payments_of(books, bytes.fromhex(account["account"]))
             account["payments"] = [payment_document(line) for line in lines]

@@ -22,16 +22,15 @@ BARS: Final = 60
 
 INK, SOFT, LINE = "#1d2733", "#5b6673", "#d8dde3"
 COLOURS: Final = {Verdict.REFUSED: "#b3261e", Verdict.PASSES: "#1b7f4b"}
-NAMES: Final = {
-    Verdict.REFUSED: "would have been refused",
-    Verdict.PASSES: "would have been allowed",
-}
 
 NEEDS: Final = f"--chart requires Pillow, which is not installed: {pip_install('charts')}"
 
 
-def draw(trial: LimitsReplayResult, file: Path) -> None:
-    """Write the chart as a PNG file. Raise `OperationalError` if Pillow is not installed."""
+def draw(trial: LimitsReplayResult, file: Path, refused: str = "refused") -> None:
+    """Write the chart as a PNG file. `refused` is the legend's word for the stopped payments.
+
+    Raise `OperationalError` if Pillow is not installed.
+    """
     try:
         from PIL import Image, ImageDraw, ImageFont
     except ModuleNotFoundError:
@@ -45,7 +44,8 @@ def draw(trial: LimitsReplayResult, file: Path) -> None:
     at = LEFT
     for verdict, colour in COLOURS.items():
         pen.rectangle((at, 58, at + 14, 72), colour)
-        said = f"{trial.number(verdict):,} {NAMES[verdict]}"
+        result = refused if verdict is Verdict.REFUSED else "allowed"
+        said = f"{trial.number(verdict):,} would have been {result}"
         pen.text((at + 22, 55), said, INK, small)
         at += 22 + int(pen.textlength(said, small)) + 30
     _bars(pen, trial)

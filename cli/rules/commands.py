@@ -4,8 +4,9 @@ have refused or allowed. It never modifies a ledger.
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
@@ -13,6 +14,13 @@ from tallystick.cli.books import books_install_hint
 from tallystick.cli.output import error_text, fail, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.wallet.errors import NotSent
+
+if TYPE_CHECKING:
+    from tallystick.cli.rules.history_sources import ReplayHistory
+    from tallystick.cli.rules.limit_simulation import LimitsReplayResult
+    from tallystick.services.books.read_snapshot import ReadSnapshot
+    from tallystick.wallet.core.change_file import Entry
 
 T = TypeVar("T")
 
@@ -21,6 +29,7 @@ SHOWN_MAX = 20
 
 BOOKS = "Path to books.toml, to replay all blocks since genesis with payment references."
 NODE = "Path to the node.toml of a stopped node."
+BANK = "Name or number of the bank whose own rules the file contains."
 
 rules_app = typer.Typer(
     no_args_is_help=True, help="Test proposed AML limits against past payments."
@@ -48,73 +57,104 @@ def replay(
         typer.Option("--chart", help="Write a chart of the results over time to this PNG file."),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+    bank: Annotated[str | None, typer.Option("--bank", help=BANK)] = None,
 ) -> None:
     """Replay past payments against different limits, and show which would have been refused or
     allowed.
     """
-    from tallystick.cli.rules.chart import draw
-    from tallystick.cli.rules.history_sources import ReplayHistory
-    from tallystick.cli.rules.limit_simulation import replay as play
-    from tallystick.cli.rules.report import document_of, lines_of
-
-    def work(history: ReplayHistory) -> tuple[dict[str, Any], list[str]]:
-        limits = _limits(file, history)
-        if from_height > history.height:
-            raise OperationalError(
-                f"block {from_height} does not exist; the latest block is {history.height}"
-            )
-        trial = play(history, limits, max(from_height, history.first))
-        if chart is not None:
-            draw(trial, chart)
-        names = history.references([(each.account, each.id) for each in trial.differences])
-        document = document_of(trial, limits, history.genesis, names)
-        return document, lines_of(document, SHOWN_MAX)
-
     try:
         if (books is None) == (config is None):
             raise OperationalError("specify either --books books.toml, or --config with the node.toml of a stopped " "node")  # fmt: skip
         if chart is not None:
             check_writable(chart)
-        document, lines = _in_books(books, work) if books is not None else _in_ledger(config, work)
+        limits, rules = _tables(file)
+        work = partial(_replay, limits, rules, bank, from_height, chart)
+        if books is not None:
+            document, lines = _in_books(books, work, any_format=not rules)
+        elif rules:
+            raise OperationalError(
+                f"{file} contains rules, which need past balances and customers: pass --books "
+                "books.toml instead of --config"
+            )
+        else:
+            document, lines = _in_ledger(config, work)
     except (OSError, OperationalError) as error:
         fail(as_json, error_text(error))
-    except Refused as refused:
+    except (Refused, NotSent) as refused:
         fail(as_json, f"{file}: {refused.detail}")
     if chart is not None:
         lines.append(f"chart written to {chart}")
     print_result(as_json, document, *lines)
 
 
-def _limits(file: Path, history: Any) -> Any:
-    """Read the proposed payment limits from a governance change file.
+def _tables(file: Path) -> "tuple[list[Entry], list[Entry]]":
+    """Return the `[[limit]]` tables and the rules of a governance change file.
 
     Other entries are ignored, because they do not refuse payments by themselves.
     """
-    from tallystick.wallet.core.change_description import GovernanceState
     from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries
-    from tallystick.wallet.core.change_plan import ChangePlanner
-    from tallystick.wallet.core.tx_builder import Terms
 
     with file.open("rb") as opened:
         entries = read_entries(opened.read(FILE_BYTES_MAX + 1))
-    if any("measure" in entry.values for entry in entries):
-        raise OperationalError(
-            f"{file} contains rules, which the books service replays: run `tallystick change "
-            f"{file} --dry-run --replay`. This command replays files with only [[limit]] tables"
-        )
     limits = [entry for entry in entries if entry.table == "limit"]
-    if not limits:
-        raise OperationalError(f"{file} contains no [[limit]] to test")
+    rules = [entry for entry in entries if "measure" in entry.values]
+    if not limits and not rules:
+        raise OperationalError(f"{file} contains no [[limit]], [[rule]] or [[bank_rule]] to test")
+    return limits, rules
+
+
+def _replay(
+    limits: "list[Entry]",
+    rules: "list[Entry]",
+    bank: str | None,
+    first: int,
+    chart: Path | None,
+    history: "ReplayHistory",
+    look: "ReadSnapshot | None" = None,
+) -> tuple[dict[str, Any], list[str]]:
+    """Replay the limits and the rules separately, and return the results as JSON and as text."""
+    from tallystick.cli.rules.chart import draw
+
+    if first > history.height:
+        raise OperationalError(
+            f"block {first} does not exist; the latest block is {history.height}"
+        )
+    first = max(first, history.first)
+    document: dict[str, Any] = {}
+    lines: list[str] = []
+    if limits:
+        document, lines, trial = _replay_limits(limits, history, first)
+    if rules and look is not None:
+        from tallystick.cli.rules.row_replay import replay_rows
+
+        document["rules"], more, over_time = replay_rows(look, history, rules, bank, first)
+        lines += ["", *more] if lines else more
+        trial = trial if limits else over_time
+    if chart is not None:
+        draw(trial, chart, "refused" if limits else "held or rejected")
+    return document, lines
+
+
+def _replay_limits(
+    entries: "list[Entry]", history: "ReplayHistory", first: int
+) -> "tuple[dict[str, Any], list[str], LimitsReplayResult]":
+    from tallystick.cli.rules.limit_simulation import replay as play
+    from tallystick.cli.rules.report import document_of, lines_of
+    from tallystick.wallet.core.change_description import GovernanceState
+    from tallystick.wallet.core.change_plan import ChangePlanner
+    from tallystick.wallet.core.tx_builder import Terms
+
     now = history.limits()
     terms = Terms.of(history.genesis).with_assets([limit.asset for limit in now])
-    return (
-        ChangePlanner(history.genesis, terms, limits)
-        .parts(GovernanceState(history.height, now))
-        .limits
-    )
+    planner = ChangePlanner(history.genesis, terms, entries)
+    limits = planner.parts(GovernanceState(history.height, now)).limits
+    trial = play(history, limits, first)
+    names = history.references([(each.account, each.id) for each in trial.differences])
+    document = document_of(trial, limits, history.genesis, names)
+    return document, lines_of(document, SHOWN_MAX), trial
 
 
-def _in_books(config: Path, work: Callable[[Any], T]) -> T:
+def _in_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) -> T:
     try:
         import sqlalchemy  # noqa: F401
     except ModuleNotFoundError:
@@ -132,7 +172,8 @@ def _in_books(config: Path, work: Callable[[Any], T]) -> T:
         try:
             genesis = NetworkFile.load(settings.network).genesis
             books = Books(database, genesis, vault=open_vault(settings, config))
-            return await books.ask_any_format(lambda look: work(BooksHistory(look)))
+            read = books.ask_any_format if any_format else books.ask
+            return await read(lambda look: work(BooksHistory(look), look))
         finally:
             await database.close()
 

@@ -3,7 +3,7 @@ changed.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,10 +13,12 @@ from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.what_if import LimitSimulation, Verdict
 from tallystick.network.proofs.governance_records import Limit, latest
+from tallystick.network.proofs.receipts import INTERIM
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.books.projection.decoded_transactions import TRANSFER, pairs_of
+from tallystick.network.wire.transactions import Instruction, NewLimit, Payment
+from tallystick.services.books.certified_block import Block
+from tallystick.services.books.projection.decoded_transactions import RawTransfer, pairs_of
 
 NAMED_MAX: Final = 1_000
 """Maximum number of changed payments that are listed individually. All are counted."""
@@ -95,22 +97,40 @@ def replay(history: ReplayHistory, limits: Sequence[NewLimit], first: int) -> Li
     for block in history.blocks(begin):
         height, time_ms = block.header.height, block.header.time_ms
         hour, shown = time_ms // BUCKET_MS, height >= first
-        for transaction, ended in pairs_of(block):
-            if ended.kind != TRANSFER:
-                continue
-            asset, amount_minor = transaction.asset, transaction.amount_minor  # type: ignore[union-attr]
-            tier = what_if.concerns(ended.account, asset)
+        for payer, id_, creditor, asset, amount_minor, before in _debits(block):
+            tier = what_if.concerns(payer, asset)
             if tier is None:
                 continue
-            verdict, reason = what_if.judge(
-                ended.account, asset, tier, amount_minor, hour, ended.reason
-            )
+            verdict, reason = what_if.judge(payer, asset, tier, amount_minor, hour, before)
             if shown:
-                creditor = transaction.creditor  # type: ignore[union-attr]
-                place = height, time_ms, ended.account, ended.id, creditor, asset, amount_minor
+                place = height, time_ms, payer, id_, creditor, asset, amount_minor
                 _count(trial, tier, verdict, reason, place)
         trial.ended_ms = time_ms
     return trial
+
+
+def _debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, int]]:
+    """Yield what the limits evaluated in a block: payer, id, first payee, asset, amount and reason.
+
+    The legs that the sender pays in one asset count as one payment. The reason is 0 if the payment
+    passed the limits, which includes one that was reserved or queued.
+    """
+    for signed, ended in pairs_of(block):
+        if isinstance(signed, RawTransfer | Payment):
+            legs = [(signed.creditor, signed.asset, signed.amount_minor)]
+        elif isinstance(signed, Instruction):
+            own = (leg for leg in signed.legs if leg.debtor == ended.account)
+            legs = [(leg.creditor, leg.asset, leg.amount_minor) for leg in own]
+        else:
+            continue
+        is_reviewed = ended.reason == RejectReason.A_PERSON_DECIDES.number
+        reason = 0 if ended.status in INTERIM and not is_reviewed else ended.reason
+        totals: dict[str, tuple[bytes, int]] = {}
+        for creditor, asset, minor in legs:
+            first, total_minor = totals.get(asset, (creditor, 0))
+            totals[asset] = first, total_minor + minor
+        for asset, (first, total_minor) in totals.items():
+            yield ended.account, ended.id, first, asset, total_minor, reason
 
 
 def _with(

@@ -12,8 +12,8 @@ from tallystick.contracts.aml.counters import SPANS
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt, Measure, Observer
 from tallystick.contracts.aml.profile import Profile, Rule
-from tallystick.network.proofs.control_records import IncomingFinding, Restriction
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
+from tallystick.network.proofs.control_records import Flow, IncomingFinding, Restriction
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow, Period
 
 _NO_PAYMENT = Attempt(0, 0, b"", b"")
 
@@ -130,6 +130,20 @@ def _row_status(profile: Profile, rule: Rule, observe: Observer) -> RowStatus:
         rings = profile.state_of(row).tally(profile.asset, int(measure.flow)).rings
         since_ms = rings[SPANS[row.period].bucket_ms].since_ms
     return RowStatus(profile.asset, rule.source, row, measure, used, headroom, since_ms)
+
+
+def deferred_hours(
+    controls: Controls, name: bytes, asset: str, time_ms: int
+) -> tuple[tuple[int, int], ...]:
+    """Return the parts of `deferred_minor` as (hours since the Unix epoch, minor units)."""
+    day, tally = (
+        SPANS[Period.DAY],
+        controls.full_profile(name, asset).own.tallies.get((asset, int(Flow.DEFERRED))),
+    )
+    ring = None if tally is None else tally.rings.get(day.bucket_ms)
+    oldest = time_ms // day.bucket_ms - day.buckets
+    buckets = () if ring is None else ring.buckets
+    return tuple((hour, minor) for hour, minor, _ in buckets if hour > oldest)
 
 
 def deferred_minor(controls: Controls, name: bytes, asset: str) -> int:

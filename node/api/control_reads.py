@@ -10,6 +10,7 @@ from tallystick.contracts.aml.limit_status import (
     ConfidentialStatus,
     RowStatus,
     StateView,
+    deferred_hours,
     limit_status,
 )
 from tallystick.contracts.aml.rule_outcome import RuleOutcome
@@ -55,7 +56,8 @@ async def limits(request: web.Request) -> web.Response:
     added = reader.record(ASSETS_KEY)
     assets = {*request.app[PARTS].network.exponents, *(ASSETS.decode(added).codes if added else ())}
     view = StateView(reader.height, reader.time_ms, reader.account, reader.record)
-    status = limit_status(view.controls(), name, assets)
+    current = view.controls()
+    status = limit_status(current, name, assets)
     if not is_bank_or_supervisor(principal, account.participant):
         status = status.for_customer()
     response = schemas.LimitsResponse(
@@ -66,6 +68,11 @@ async def limits(request: web.Request) -> web.Response:
         reserved=[
             schemas.ReservedFunds(asset=asset, amount_minor=amount_minor)
             for asset, amount_minor in status.reserved
+        ],
+        deferred=[
+            schemas.DeferredAmount(asset=asset, hour=hour, amount_minor=amount_minor)
+            for asset in sorted(assets)
+            for hour, amount_minor in deferred_hours(current, name, asset, reader.time_ms)
         ],
         confidential=None if status.confidential is None else _confidential(status.confidential),
     )

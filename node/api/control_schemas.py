@@ -44,6 +44,15 @@ class ReservedFunds(_Model):
     amount_minor: int
 
 
+class DeferredAmount(_Model):
+    """What the account reserved or queued in one hour. It counts towards the 24-hour limit."""
+
+    asset: str
+    hour: int
+    """The number of hours since the Unix epoch."""
+    amount_minor: int
+
+
 class RestrictionInForce(_Model):
     """A restriction on the account or on its customer."""
 
@@ -95,5 +104,7 @@ class LimitsResponse(_Model):
     limits: list[LimitUsage]
     """Every row that applies. A token bound to accounts gets only the visible ones."""
     reserved: list[ReservedFunds]
+    deferred: list[DeferredAmount]
+    """The part of the 24-hour total that the account's record omits."""
     confidential: ConfidentialControls | None
     """Always null for a token bound to accounts."""

@@ -160,7 +160,10 @@ async def test_the_guides_market_captures_part_and_pays_its_seller_and_its_fee(
         net.fund(shop.account, "200.00")
         with pytest.raises(RefundTooLarge, match=r"only 95\.00 USD"):
             await market.refund(paid, "95.01")
-        assert (await market.refund(paid)).amount == 95
+        returns = example("authorize-and-split.md", "returns.py")
+        assert (await returns["refund_customer"](market, text)).amount == 95
+        assert (await market.refund(paid)).settled_before
+        assert (await returns["return_payout"](selling, share.place)).amount == Decimal("85.50")
         assert (await market.request_status(text)).state == "refunded"
 
 
@@ -388,4 +391,7 @@ def test_the_commands_authorize_capture_split_and_deal(net: RunningNetwork, tmp_
     (listed,) = run("deal", "list", "--awaiting-me", bank="bank-b")["deals"]
     assert run("deal", "commit", listed["deal"], bank="bank-b")["outcome"] == "settled"
     assert run("deal", "status", ours, bank="bank-a")["state"] == "settled"
-    assert "95.00 captured" in run("account", "history", bank="bank-a", as_json=False)
+    history = run("account", "history", bank="bank-a", as_json=False)
+    assert "95.00 captured" in history
+    assert "1.00 paid from" in history
+    assert "Waiting for the counterparty" not in history

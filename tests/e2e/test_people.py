@@ -78,6 +78,10 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     config.write_text(config.read_text() + "\nkeep_years = 0\n")
     run(hold)
     assert "Amtsgericht" in run(f"{erase} --yes", 1)
+    assert "Amtsgericht" in run(show)
+    run(export)
+    assert not re.search("Amtsgericht|legal hold", (net.folder / "erika.json").read_text())
+    (net.folder / "erika.json").unlink()
     run(free)
     assert holding(net.folder) == set()
     assert "--request contains the person's name" in run(

@@ -17,7 +17,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.instructions import InstructionsMixin
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
 from tallystick.wallet.argument_checks import account_from, id_from
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.authorization import (
@@ -156,10 +156,12 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> Outcome:
         """End an authorization without taking anything. The reserved funds return to the payer.
 
+        If you repeat the call, from any machine, it returns the first result. If you pass a payment
+        request without an `id` and it has been authorized again, the new authorization is voided.
+
         Args:
             authorization: The authorization, as for `capture`.
-            id: The idempotency key, as in `pay`. By default it is derived from the authorization.
-                Pass one if you identify the authorization by its payment request and may retry.
+            id: The idempotency key, as in `pay`. By default it is derived from `authorization`.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -169,12 +171,17 @@ class AuthorizationsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotFound: The payment request has no open or captured authorization.
+            NotFound: The payment request has no open or captured authorization, and this call is
+                not a repeated one.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The void may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
+        await self._require_instructions("An authorization")
+        given = _parse(authorization) if isinstance(authorization, str) else authorization
+        if isinstance(given, PaymentRequest) and id is None:
+            return await self._void_request(given, timeout_s)
         pending = await self._authorization_key(authorization, id, timeout_s)
         return await self._resolve_pending(pending, ResolveAction.VOID, id, timeout_s)
 
@@ -201,6 +208,35 @@ class AuthorizationsMixin(InstructionsMixin):
         asked = PaymentRequest.read(request) if isinstance(request, str) else request
         found = await self._pending_instructions(None if asked is None else asked.commitment)
         return self._authorizations_in(found, asked)
+
+    async def _void_request(self, request: PaymentRequest, timeout_s: float | None) -> Outcome:
+        """Void a request's authorization, or return the outcome of its latest void.
+
+        An ended authorization is no longer listed, so the void's id is derived from the request.
+        """
+        pending: PendingKey | None = None
+        try:
+            pending = await self._key_for_request(request, None, timeout_s)
+        except NotFound as error:
+            missing = error
+        last: tuple[PendingKey, PaymentId] | None = None
+        for number in range(ATTEMPTS_MAX):
+            id_ = build.void_id(request.commitment, number)
+            used = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
+            if not isinstance(used, Proven):
+                break
+            if voided := await self._key_of_resolve(used, request):
+                if pending is not None and voided.digest == pending.digest:
+                    break
+                last = voided, id_
+        else:
+            detail = f"this request was voided {ATTEMPTS_MAX} times; pass an id"
+            raise NotSent(RejectReason.BAD_FIELD, detail)
+        if pending is None:
+            if last is None:
+                raise missing
+            pending, id_ = last
+        return await self._resolve_pending(pending, ResolveAction.VOID, id_, timeout_s)
 
     def _authorizations_in(
         self, found: PendingInstructions, request: PaymentRequest | None

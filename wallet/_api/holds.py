@@ -25,7 +25,7 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
 from tallystick.wallet.core import hold_builder as waiting
-from tallystick.wallet.core.account_limits import Limits, limits_of, with_rules
+from tallystick.wallet.core.account_limits import Limits, limits_of
 from tallystick.wallet.core.instruction_builder import pending_key_of
 from tallystick.wallet.core.outcomes import (
     Accepted,
@@ -423,7 +423,8 @@ class HoldsMixin(InstructionsMixin):
 
         Returns:
             The limits, computed from proven state records as of `Limits.height`. The limit rows of
-            protocol level 4 (`Limits.rules`) are reported by one node, without proof.
+            protocol level 4 (`Limits.rules`), and the reserved and queued payments in the 24-hour
+            total, are reported by one node without proof.
 
         Raises:
             NotSent: `account` is malformed.
@@ -436,8 +437,8 @@ class HoldsMixin(InstructionsMixin):
         record = await self.record(f"account/{name.hex()}")
         rules = await self.record("rules")
         await self.learn_assets()
-        found = limits_of(name, record, rules, self.terms)
-        return with_rules(found, await read_usage(self.reader, self.terms, name), self.terms)
+        usage = await read_usage(self.reader, self.terms, name)
+        return limits_of(name, record, rules, self.terms, usage)
 
     # Earlier names, kept for compatibility
     end_of = wait_for_outcome

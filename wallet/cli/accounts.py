@@ -183,8 +183,16 @@ def issue(
 
 
 def _read(who: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
+    """Return the balance, with its headroom lowered to what the visible limit rows allow."""
+    from tallystick.wallet.reads.controls import read_usage
+
     async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
-        return await wallet.balance(confirmed=confirmed), wallet.terms
+        found = await wallet.balance(confirmed=confirmed)
+        usage, headroom = await read_usage(wallet.reader, wallet.terms, found.account), {}
+        for code, minor in found.headroom_minor.items():
+            most_minor = usage.headroom_minor(code, wallet.terms)
+            headroom[code] = minor if most_minor is None else min(minor, most_minor)
+        return replace(found, headroom_minor=headroom), wallet.terms
 
     return who.run(call, key=not who.account)
 

@@ -12,6 +12,8 @@ from tallystick.wallet.errors import WalletError
 if TYPE_CHECKING:
     from tallystick.wallet._api.governance import PlannedChange
     from tallystick.wallet.client import Wallet
+    from tallystick.wallet.core.tx_builder import Terms
+    from tallystick.wallet.history.limit_replay import LimitReplay
 
 DAYS: Final = 30
 SHOWN_MAX: Final = 20
@@ -29,16 +31,22 @@ async def replay_document(wallet: "Wallet", planned: "PlannedChange", days: int)
     except WalletError as error:
         return {"replay": None, "replay_error": error.message}
 
+    omits_limits = bool(planned.transaction.limits or planned.transaction.tiers)
+    fields = {"days": days, "omits_limits": omits_limits} | replay_fields(found, wallet.terms)
+    return {"replay": fields}
+
+
+def replay_fields(found: "LimitReplay", terms: "Terms") -> dict[str, Any]:
+    """Return the results of a replay as JSON fields."""
+
     def result(each: Any) -> dict[str, str]:
-        amount = grouped_amount(int(each.amount_minor), each.asset, wallet.terms)
+        amount = grouped_amount(int(each.amount_minor), each.asset, terms)
         return {"before": each.before, "after": each.after, "amount": amount}
 
-    replay = {
-        "days": days,
+    return {
         "payments": found.payments,
         "is_partial": found.is_partial,
         "not_replayed": found.not_replayed,
-        "omits_limits": bool(planned.transaction.limits or planned.transaction.tiers),
         "totals": [
             result(each) | {"payments": each.payments}
             for each in found.totals
@@ -51,7 +59,6 @@ async def replay_document(wallet: "Wallet", planned: "PlannedChange", days: int)
             for each in found.differences
         ],
     }
-    return {"replay": replay}
 
 
 def replay_lines(document: dict[str, Any]) -> Iterator[str]:
@@ -62,11 +69,22 @@ def replay_lines(document: dict[str, Any]) -> Iterator[str]:
         return
     period = f"{'part of ' * replay['is_partial']}the last {replay['days']} days"
     yield f"Replay of the {_payments(replay['payments'])} that your token may read, from {period}:"
+    yield from result_lines(replay)
+    if not replay["payments"]:
+        yield "  a bank's token reads only its own accounts; a supervisor's token reads all"
+    if replay["omits_limits"]:
+        yield "  not replayed: tier changes, and [[limit]] tables (use `tallystick rules replay`)"
+
+
+def result_lines(replay: dict[str, Any]) -> Iterator[str]:
+    """Describe the result of `replay_fields` in words."""
     for total in replay["totals"]:
         after, before = (_VERBS.get(total[name], total[name]) for name in ("after", "before"))
         count = _payments(total["payments"])
         yield f"  would have {after} {count} ({total['amount']}), {before} under today's rules"
-    if not replay["totals"]:
+    if not replay["payments"]:
+        yield "  there were no payments to replay, so the rules are untested"
+    elif not replay["totals"]:
         yield "  no payment would have had a different result"
     for each in replay["differences"][:SHOWN_MAX]:
         verb = _VERBS.get(each["after"], each["after"])
@@ -78,8 +96,6 @@ def replay_lines(document: dict[str, Any]) -> Iterator[str]:
         yield f"    and {more:,} more; --json lists up to 200"
     if replay["not_replayed"]:
         yield f"  not replayed: rules on {', '.join(replay['not_replayed'])}"
-    if replay["omits_limits"]:
-        yield "  not replayed: tier changes, and [[limit]] tables (use `tallystick rules replay`)"
 
 
 def _payments(count: int) -> str:

@@ -242,7 +242,7 @@ def _show(entries: "Sequence[Entry]") -> None:
     rows = [
         (
             moment(each.time_ms)[:16],
-            each.moved or (each.amount if each.status == "settled" else f"({each.amount})"),
+            each.moved if each.moved or each.status == "settled" else f"({each.amount})",
             each.asset,
             each.balance,
             _whom(each),
@@ -251,9 +251,24 @@ def _show(entries: "Sequence[Entry]") -> None:
         for each in entries
     ]
     show_table(("time (UTC)", "amount", "asset", "balance", "with", ""), rows)
-    said = {each.advice for each in entries if each.advice}
-    for advice in sorted(said):
+    for advice in _current_advice(entries):
         typer.echo(f"hint:  {escape_controls(advice)}", err=True)
+
+
+def _current_advice(entries: "Sequence[Entry]") -> list[str]:
+    """Return the advice of the entries, which are newest first. Omit it for a pending payment whose
+    end is also listed.
+    """
+    from tallystick.wallet.history.entries import OPEN
+
+    said, ended = set(), set()
+    for each in entries:
+        payment = each.id, each.counterparty, each.leg
+        if each.status not in OPEN or payment not in ended:
+            said.add(each.advice)
+        if each.status == "settled" or (each.status not in OPEN and each.moved):
+            ended.add(payment)
+    return sorted(said - {""})
 
 
 def _whom(entry: "Entry") -> str:
@@ -277,9 +292,11 @@ def _note(entry: "Entry") -> str:
         return "seized"
     if entry.side == "payer" and entry.moved > 0:
         return f"{entry.amount} captured, the rest returned"
-    if entry.refunds:
-        return f"refund of {entry.refunds}"
-    return entry.reference or entry.order or f"id {entry.id.hex()[:8]}…"
+    name = entry.reference or entry.order or f"id {entry.id.hex()[:8]}…"
+    name = f"refund of {entry.refunds}" if entry.refunds else name
+    if entry.amount and not entry.moved:
+        return f"{entry.amount} paid from reserved funds: {name}"
+    return name
 
 
 @grouped

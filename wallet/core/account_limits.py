@@ -126,7 +126,9 @@ class AssetLimit:
     """The per-payment limit, or None if none is set."""
     in_24_hours: Decimal | None
     sent: Decimal
-    """The amount that currently counts towards the 24-hour limit."""
+    """The amount that currently counts towards the 24-hour limit, including authorizations, deals
+    and queued payments.
+    """
     asks_up_to: Decimal | None
     """The amount up to which a holdable payment that exceeds the limits is held for review. None if
     such payments are rejected.
@@ -172,11 +174,42 @@ class Limits:
         return "\n".join(map(str, self.assets.values())) or "this account has no funds"
 
 
+@dataclass(frozen=True, slots=True)
+class ReportedUsage:
+    """What one node reports about an account's limits, without proof."""
+
+    rules: tuple[RuleUsage, ...] = ()
+    deferred: tuple[tuple[str, int, int], ...] = ()
+    """(asset code, hour number, minor units) of authorizations, deals and queued payments. They
+    count towards the 24-hour limit, but the account's record omits them.
+    """
+
+    def headroom_minor(self, asset: str, terms: Terms) -> int | None:
+        """Return the largest payment that the visible rows allow, or None if they allow any.
+
+        Hidden rows and restrictions never change the result, so an app may show it to the customer.
+        """
+        allowed = []
+        for rule in (each for each in self.rules if each.visible and each.asset == asset):
+            measure = _measure(rule.measure)
+            if measure is None or measure.incoming or rule.headroom is None:
+                continue
+            if not rule.headroom:
+                allowed.append(0)
+            elif rule.unit == asset:
+                allowed.append(terms.minor(rule.headroom, asset))
+        return min(allowed, default=None)
+
+
 def limits_of(
-    account: AccountId, record: ProvenRecord, rules: ProvenRecord, terms: Terms
+    account: AccountId,
+    record: ProvenRecord,
+    rules: ProvenRecord,
+    terms: Terms,
+    usage: ReportedUsage,
 ) -> Limits:
-    """Compute an account's limits from its verified account and rules records. Raises
-    `Refused(UNKNOWN_ACCOUNT)` if the account does not exist.
+    """Compute an account's limits from its verified account and rules records, and its reported
+    usage. Raises `Refused(UNKNOWN_ACCOUNT)` if the account does not exist.
     """
     if record.value is None:
         raise Refused(RejectReason.UNKNOWN_ACCOUNT)
@@ -185,30 +218,27 @@ def limits_of(
     holding = in_force(limits_in(rules.value), header.height + 1)
     mine = {(each.asset, each.rule): each for each in holding if each.tier == held.tier}
     sent = {code: _hours(window, header.time_ms) for code, window in held.sent}
+    for code, hour, minor in usage.deferred:
+        hours = sent.setdefault(code, {})
+        hours[hour] = hours.get(hour, 0) + minor
     assets = {
-        code: _of_asset(code, minor, mine, sent.get(code, {}), terms)
+        code: _within_rows(_of_asset(code, minor, mine, sent.get(code, {}), terms), usage, terms)
         for code, minor in held.balances
         if minor
     }
-    return Limits(account, held.tier, header.height, header.time_ms, assets, (record, rules))
+    proofs = record, rules
+    return Limits(account, held.tier, header.height, header.time_ms, assets, proofs, usage.rules)
 
 
-def with_rules(limits: Limits, rules: tuple[RuleUsage, ...], terms: Terms) -> Limits:
-    """Add limit rows to `limits`, and lower each next payment to what the visible rows allow.
-
-    Hidden rows and restrictions never change the result, so an app may show it to the customer.
-    """
-    assets = dict(limits.assets)
-    for rule in (each for each in rules if each.visible and each.asset in assets):
-        measure, found = _measure(rule.measure), assets[rule.asset]
-        if measure is None or measure.incoming or rule.headroom is None:
-            continue
-        is_amount = rule.unit == rule.asset
-        if is_amount or not rule.headroom:
-            most = rule.headroom if is_amount else Decimal(terms.text(0, rule.asset))
-            if most < found.next_payment:
-                assets[rule.asset] = replace(found, next_payment=most, bound=Bound.LIMIT_ROW)
-    return replace(limits, assets=assets, rules=rules)
+def _within_rows(found: AssetLimit, usage: ReportedUsage, terms: Terms) -> AssetLimit:
+    """Lower the next payment to what the visible rows allow."""
+    most_minor = usage.headroom_minor(found.asset, terms)
+    if most_minor is None:
+        return found
+    most = Decimal(terms.text(most_minor, found.asset))
+    if most >= found.next_payment:
+        return found
+    return replace(found, next_payment=most, bound=Bound.LIMIT_ROW)
 
 
 def _measure(name: str) -> "Measure | None":

@@ -3,8 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
+from tallystick.network.proofs.payment_refs import named_by, refunded
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Instruction, Redeem, Resolve, Transaction
+from tallystick.network.wire.transactions import Instruction, Payment, Redeem, Resolve, Transaction
+from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.errors import HINTS
 
 _BY_REASON: Final[Mapping[RejectReason, str]] = {
@@ -49,7 +51,8 @@ STILL_QUEUED: Final = (
 )
 _DECLINED_CAPTURE: Final = (
     "The authorization is still open, but the payer cannot pay or the payee cannot receive at "
-    "present. Contact your bank. You can capture again until the authorization expires."
+    "present. Contact your bank. You can capture again until the authorization expires. If you "
+    "passed an id, use a new one."
 )
 _DECLINED_DEAL: Final = (
     "No leg settled, because one of the accounts cannot pay or receive at present. The ledger does "
@@ -59,15 +62,30 @@ _DECLINED_SPLIT: Final = (
     "No leg settled, because the payer cannot pay or one of the payees cannot receive at present. "
     "Contact your bank."
 )
+_DECLINED_ANYWAY: Final = "The id is used up. Contact your bank before you send the payment again."
+"""For a payment that allowed manual review, or cannot allow it."""
+_REFUND: Final[Mapping[RejectReason, str]] = {
+    RejectReason.DECLINED: "Nothing was refunded. Repeat the refund to make a new attempt, with "
+    "`may_wait` or --may-wait to allow manual review. If it is still declined, contact your bank.",
+    RejectReason.LIMIT_EXCEEDED: "Nothing was refunded. `tallystick account limits` shows what can "
+    "still be sent. Repeat the refund later, or refund a part.",
+}
 
 
 def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
     """Return the advice for an outcome, or an empty string if the reason speaks for itself."""
+    if reason in _REFUND and signed is not None and refunded(named_by(signed)):
+        return _REFUND[reason]
     if reason is RejectReason.DECLINED:
         if isinstance(signed, Resolve):
             return _DECLINED_CAPTURE
         if isinstance(signed, Instruction) and len(signed.legs) > 1:
             return _DECLINED_SPLIT if signed.counterparty is None else _DECLINED_DEAL
+        if isinstance(signed, Payment) or (
+            isinstance(signed, Instruction)
+            and (signed.is_authorization or signed.options & InstructionOption.MAY_HOLD)
+        ):
+            return _DECLINED_ANYWAY
     if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
     return _BY_REASON.get(reason) or HINTS.get(reason, "")

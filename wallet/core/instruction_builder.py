@@ -46,6 +46,7 @@ Split: TypeAlias = (
 """The amount for each payee's account."""
 
 _RESOLVE: Final = Tag(b"tallystick/resolve-attempt")
+_VOID: Final = Tag(b"tallystick/request-void")
 
 
 class PendingKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -161,6 +162,13 @@ def resolve_id(pending: PendingKey, action: int, amount_minor: int, attempt: int
     """Derive the id of a resolution, so that every process that repeats it uses the same id."""
     fields = pending.digest, int(action), amount_minor, attempt
     return PaymentId(_RESOLVE.hash(msgspec.msgpack.encode(fields)))
+
+
+def void_id(commitment: bytes, number: int) -> PaymentId:
+    """Derive the id of a payment request's void. The voids are numbered from 0, because the request
+    can be authorized again after each.
+    """
+    return PaymentId(_VOID.hash(msgspec.msgpack.encode((commitment, number))))
 
 
 @own_errors

@@ -65,6 +65,10 @@ _SYNONYMS: Final = {
     "24 hours": "day",
     "7 days": "week",
     "31 days": "month",
+    "hourly": "hour",
+    "daily": "day",
+    "weekly": "week",
+    "monthly": "month",
     **{each.noun: each.name.replace("_", " ") for each in MEASURES.values()},
 }
 _MEASURES: Final = {each.name.replace("_", " "): each for each in MEASURES.values()}

@@ -12,7 +12,7 @@ from tallystick.network.proofs.hex_repr import readable
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import AssetCode
 from tallystick.network.wire.transactions.controls import Quantity
-from tallystick.wallet.core.account_limits import RuleUsage
+from tallystick.wallet.core.account_limits import ReportedUsage, RuleUsage
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotFound
 from tallystick.wallet.reads.node_reader import Reader
@@ -66,9 +66,16 @@ class _Usage(Struct, frozen=True):
     counted_since_ms: Annotated[int, Meta(ge=0, lt=2**47)] | None = None
 
 
+class _Deferred(Struct, frozen=True):
+    asset: AssetCode
+    hour: Annotated[int, Meta(ge=0, lt=2**25)]
+    amount_minor: Quantity
+
+
 class _Limits(Struct, frozen=True):
     height: int
     limits: tuple[_Usage, ...]
+    deferred: tuple[_Deferred, ...] = ()
 
 
 async def read_controls(reader: Reader, checker: Checker, account: AccountId) -> AccountControls:
@@ -84,8 +91,8 @@ async def read_controls(reader: Reader, checker: Checker, account: AccountId) ->
     return await reader.newest(path, read, lambda found: found.height)
 
 
-async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> tuple[RuleUsage, ...]:
-    """Return the limit rows that one node reports for an account, without proof.
+async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> ReportedUsage:
+    """Return the limit rows and deferred amounts that one node reports, without proof.
 
     A proof would reveal the hidden rows. Nodes of an earlier release have no rows to report.
     """
@@ -96,8 +103,11 @@ async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> tuple[
             lambda found: found.height,
         )
     except NotFound:
-        return ()
-    return tuple(_usage(each, terms) for each in found.limits)
+        return ReportedUsage()
+    return ReportedUsage(
+        tuple(_usage(each, terms) for each in found.limits),
+        tuple((each.asset, each.hour, each.amount_minor) for each in found.deferred),
+    )
 
 
 def _usage(row: _Usage, terms: Terms) -> RuleUsage:

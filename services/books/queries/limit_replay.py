@@ -97,12 +97,18 @@ class Replay:
     """The names of the change's measures that need an attestation."""
     totals: tuple[ReplayTotal, ...]
     differences: tuple[Difference, ...]
+    stopped: Counter[int]
+    """How many payments only the proposed rows hold or reject, by minute of block time."""
+    passed: Counter[int]
+    """The same for payments that only today's rows hold or reject."""
 
 
 def replay_change(
-    look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int = 30
+    look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int = 30, first: int = 0
 ) -> Replay:
     """Replay the last `days` days with the limit sets of `change`, which need not be signed.
+
+    If `first` is not 0, the replay begins with that block instead.
 
     Raises:
         Refused: FORBIDDEN for a customer or for another bank's change; BAD_REQUEST for an invalid
@@ -114,10 +120,10 @@ def replay_change(
         asset_number(look, each.asset) for each in change.limit_sets if each.asset not in added
     }
     codes = assets(look, numbers)
-    first = height_at(look, look.as_of.time_ms - days * 86_400_000) + 1
+    first = first or height_at(look, look.as_of.time_ms - days * 86_400_000) + 1
     rows, begin = _past_rows(look, viewer, numbers, first)
     ledger = _PastLedger(look, viewer, rows, codes, bank)
-    current = list(_current_sets(look, viewer, [each.code for each in codes.values()]))
+    current = list(current_sets(look, viewer, [each.code for each in codes.values()]))
     proposed = [*current, *((bank, each) for each in change.limit_sets)]
     before, after = (
         RowSimulation(each, ledger.accounts, ledger.customers) for each in (current, proposed)
@@ -128,6 +134,7 @@ def replay_change(
         list[Any](),
         0,
     )
+    stopped, passed = Counter[int](), Counter[int]()
     for row, payment in ledger.payments():
         old, new, replayed = before.apply(payment), after.apply(payment), replayed + 1
         if old.action != new.action:
@@ -135,6 +142,8 @@ def replay_change(
             counts[row.asset, old.action, new.action] += 1
             sums[row.asset, old.action, new.action] += minor
             listed += [(row, minor, old, new)] if len(listed) < LISTED_MAX else []
+        if (old.action >= HOLD) != (new.action >= HOLD):
+            (stopped if new.action >= HOLD else passed)[row.time_ms // 60_000] += 1
     measures = {MEASURES[row.measure] for each in change.limit_sets for row in each.rows}
     return Replay(
         first_height=begin,
@@ -146,6 +155,8 @@ def replay_change(
             ReplayTotal(codes[key[0]], *key[1:], counts[key], sums[key]) for key in sorted(counts)
         ),
         differences=tuple(_differences(look, viewer, listed)),
+        stopped=stopped,
+        passed=passed,
     )
 
 
@@ -168,9 +179,10 @@ def _check(look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int) 
     return bank
 
 
-def _current_sets(
+def current_sets(
     look: ReadSnapshot, viewer: Viewer, codes: Sequence[str]
 ) -> Iterator[tuple[int | None, LimitSet]]:
+    """Yield the visible limit sets in force for some assets, each with its bank or None."""
     table = look.tables.controls.limit_sets
     visible = or_(
         table.c.bank.is_(None), of_visible_banks(viewer, ControlDetail.HIDDEN_ROWS, table)

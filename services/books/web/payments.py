@@ -8,6 +8,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import uetr_of
 from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change
 from tallystick.network.wire.transactions.codec import NUMBER_OF
 from tallystick.services.books.api.dependencies import ask
@@ -36,6 +37,13 @@ from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.resubmissions import find_resubmission
 
 CHANGE: Final = NUMBER_OF[Change]
+SHOWS_LIMIT: Final = (
+    RejectReason.CAP_PER_PAYMENT,
+    RejectReason.ROLLING_TOTAL,
+    RejectReason.MISSING_RULE,
+    RejectReason.A_PERSON_DECIDES,
+)
+"""Every hold for review is included, so that the page does not reveal which rule caused it."""
 
 
 async def listed(visit: PageRequest) -> web.StreamResponse:
@@ -130,11 +138,11 @@ async def one(visit: PageRequest) -> web.StreamResponse:
 
 
 def _allowance(look: ReadSnapshot, viewer: Viewer, found: KnownPayment) -> Usage | None:
-    """Return the payer's remaining limit if the payment did not settle and the viewer owns the
-    account.
+    """Return the payer's remaining limit if the viewer owns the account, and the payment is held or
+    exceeded a basic limit. After another reason, it would suggest that a retry will succeed.
     """
     payer = found.payer
-    if found.status is Status.SETTLED or found.asset is None or payer.participant is None:
+    if found.reason not in SHOWS_LIMIT or found.asset is None or payer.participant is None:
         return None
     if not viewer.owns(payer.account, payer.participant):
         return None

@@ -123,6 +123,18 @@ def controls_of(holder):
     return f"/accounts/{holder.account.hex()}/controls"
 
 
+def test_the_remaining_limit_is_not_shown_for_a_declined_payment(bank):
+    made, payer = bank.made, bank.customer()
+    made.seal("!over_cap", bank.town.pays(payer, made.shop, 10**12))
+    bank.stage.take()
+    visitor = Visitor(bank.stage).signed_in(bank.stage.bank(made.alice))
+    shown = {
+        name: "Remaining limit" in visitor.open(f"/payments/{made.places[name]}").text
+        for name in ("over_cap", "declined", "bounced", "held")
+    }
+    assert shown == {"over_cap": True, "declined": False, "bounced": False, "held": True}
+
+
 @pytest.mark.control("AML tipping off", "customers and other banks see no page about controls")
 def test_only_the_bank_and_the_supervisor_see_controls(bank):
     stage, made = bank.stage, bank.made

@@ -1,0 +1,153 @@
+"""What customers see of limits, voids, declined refunds and seizures on a running network."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from tallystick import RestrictionFlag, Settled
+from tallystick.cli import people_app, rules_app
+from tallystick.errors import NotFound
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.cli import mount
+from tests.e2e.test_controls import customer, reason_of
+
+pytestmark = pytest.mark.slow
+
+APP = typer.Typer()
+mount(APP)
+APP.add_typer(people_app, name="people")
+APP.add_typer(rules_app, name="rules")
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path_factory.mktemp("declined") / "net", members=1) as network:
+        network.raise_to_latest_level()
+        network.start_books()
+        yield network
+
+
+def run(*words: object, code: int = 0) -> str:
+    done = CliRunner().invoke(APP, [str(each) for each in words], catch_exceptions=False)
+    assert done.exit_code == code, done.output
+    return done.output
+
+
+def test_the_reported_limit_is_the_one_that_the_ledger_enforces(
+    net: RunningNetwork, tmp_path: Path
+) -> None:
+    shop = net.account("bank-b")
+    limit = {"asset": "USD", "tier": 0, "one_payment": "100.00", "in_24_hours": "100.00"}
+    with net.blocking_wallet("central-bank") as governor:
+        assert governor.change({"limit": [limit | {"in_24_hours": "9000", "one_payment": "9000"}]})
+        payer = customer(net, tier=0)
+        assert governor.change({"limit": [limit]})
+    with payer, net.blocking_wallet("bank-b") as payee, net.blocking_wallet("bank-a") as bank:
+        first = payer.authorize(shop, "30.00", "USD")
+        assert payer.limits().assets["USD"].more_at_ms is not None
+        assert payee.capture(first, "10.00")
+        assert payee.void(payer.authorize(shop, "20.00", "USD"))
+        assert payer.pay(shop, "5.00", "USD")
+        found = payer.limits().assets["USD"]
+        assert (found.sent, found.next_payment, found.bound) == (55, 45, "R04")
+        assert reason_of(payer.pay(shop, "45.01", "USD")) is RejectReason.ROLLING_TOTAL
+
+        file, account = tmp_path / "rule.toml", payer.account.hex()
+        file.write_text(
+            f'[[bank_rule]]\nasset = "USD"\naccount = "{account}"\nmeasure = "amount sent"\n'
+            'per = "Monthly"\nthreshold = "25.00"\naction = "reject"\nvisible = true\n'
+        )
+        payer.history()  # waits until the books service has indexed the payments
+        replay = "rules", "replay", file, "--bank", "Bank-A"
+        said = run(*replay, "--books", net.folder / "books/books.toml")
+        assert "would have rejected 1 payment (30.00 USD)" in said
+        assert "pass --books" in run(*replay, "--config", "node.toml", code=1)
+        assert bank.change(file)
+        options = "--as", "bank-a", "--network", net.folder
+        assert run("account", "balance", account, *options).split()[-1] == "25.00"
+
+
+def test_a_repeated_void_of_a_request_returns_the_first_result(net: RunningNetwork) -> None:
+    with customer(net) as payer, customer(net, "bank-b") as shop:
+        with net.blocking_wallet("bank-b") as bank:
+            badge = bank.sign_badge(shop.account, "Shop")
+        request = str(shop.request("20.00", "USD", "order 1", capture="manual", badge=badge))
+        with pytest.raises(NotFound):
+            shop.void(request)
+        voids = []
+        for _ in range(2):
+            assert payer.pay_request(request).is_authorized
+            first, again = shop.void(request), shop.void(request)
+            assert (first, first.settled_before, again.settled_before) == (again, False, True)
+            assert payer.balance().reserved["USD"] == 0
+            voids.append(first)
+        assert voids[0] != voids[1]
+
+
+def test_a_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
+    with (
+        customer(net) as payer,
+        customer(net, "bank-b") as shop,
+        net.blocking_wallet("bank-a") as bank,
+    ):
+        paid = payer.pay(shop.account, "40.00", "USD")
+        assert bank.restrict(payer.account, RestrictionFlag.NO_CREDITS)
+        for may_wait in (False, True):
+            declined = shop.refund(paid, may_wait=may_wait)
+            assert reason_of(declined) is RejectReason.DECLINED
+            assert "Repeat the refund" in declined.advice
+        assert "--may-wait" not in shop.pay(payer.account, "1.00", "USD", may_wait=True).advice
+        assert bank.lift(payer.account)
+        refunded = shop.refund(paid)
+        assert isinstance(refunded, Settled)
+        assert (refunded.amount, shop.refund(paid)) == (40, refunded)
+        assert payer.balance().amounts["USD"] == 5000
+
+
+def test_a_seizure_is_in_both_histories_and_the_export_shows_no_control(
+    net: RunningNetwork, tmp_path: Path
+) -> None:
+    with (
+        customer(net) as holder,
+        customer(net) as blocked,
+        customer(net) as desk,
+        net.blocking_wallet("bank-a") as bank,
+    ):
+        signs = "--as", "bank-a", "--network", net.folder
+        run("waiting", "appoint", desk.account.hex(), *signs)
+        assert bank.restrict(blocked.account, RestrictionFlag.NO_DEBITS)
+        assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
+        run("controls", "block", holder.account.hex(), "600.00", "USD", *signs)
+        assert reason_of(holder.pay(desk.account, "1.00", "USD")) is RejectReason.DECLINED
+        plan = bank.plan_seizure(
+            holder.account, blocked.account, "500.00", "USD", cosigner=desk.account
+        )
+        assert desk.endorse(plan)
+        seized = bank.seize(plan)
+        assert isinstance(seized, Settled)
+        with closing(
+            blocked.incoming(after=blocked.history(newest_first=False)[0].place)
+        ) as payments:
+            assert next(payments).amount == 500
+        for wallet, moved in ((holder, -500), (blocked, 500)):
+            for receipts in (False, True):
+                (entry,) = wallet.history(limit=1, receipts=receipts)
+                assert (entry.kind, entry.moved, entry.received) == ("seize", moved, moved > 0)
+        assert "seized" in run("account", "history", holder.account.hex(), *signs)
+
+        file, config = tmp_path / "export.json", net.folder / "books/books.toml"
+        run("people", "export", holder.account.hex(), "--config", config, "--output", file)
+        (account,) = json.loads(file.read_text())["accounts"]
+        assert [each["status"] for each in account["payments"]] == [
+            "settled",
+            "rejected",
+            "settled",
+        ]
+        assert not re.search("(?i)restrict|review|finding|block|600\\.00", file.read_text())
