@@ -2,12 +2,14 @@
 against the CycloneDX schema.
 
 The CycloneDX tool reads the Python packages, versions and licences from `.venv`, which
-`requirements-dev.lock` pins. This module adds the vendored third-party files (`vendored.toml`) and
-the npm packages bundled in the verifier (`js/package-lock.json`).
+`requirements-dev.lock` pins. This module adds Ray (`requirements-ray.lock`), the vendored
+third-party files (`vendored.toml`) and the npm packages bundled in the verifier
+(`js/package-lock.json`).
 """
 
 import base64
 import json
+import re
 import subprocess
 import sys
 import tomllib
@@ -34,6 +36,17 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 STATIC: Final = ROOT / "services/books/web/static"
 VENDORED: Final = ROOT / "scripts" / "vendored.toml"
 NPM_LOCK: Final = ROOT / "js/package-lock.json"
+RAY_LOCK: Final = ROOT / "requirements-ray.lock"
+RAY_LICENCES: Final = {
+    "filelock": "MIT",
+    "msgpack": "Apache-2.0",
+    "protobuf": "BSD-3-Clause",
+    "pyyaml": "MIT",
+    "ray": "Apache-2.0",
+}
+"""The packages that only `RAY_LOCK` pins. They are read from that file, so that the SBOM is the
+same whether or not they are installed.
+"""
 VERSION: Final = SchemaVersion.V1_6
 
 
@@ -52,6 +65,7 @@ def of_wheel() -> str:
     parts: dict[str, Component] = {
         canonicalize_name(part.name): part for part in installed.components
     }
+    parts |= {part.name: part for part in _ray_packages()}
     always = _needs({"tallystick": {""}})
     needs = _needs({"tallystick": {"", *(metadata("tallystick").get_all("Provides-Extra") or ())}})
     direct = needs.pop("tallystick")
@@ -100,6 +114,37 @@ def npm_packages() -> Iterator[Component]:
             yield part
 
 
+def _ray_lock() -> dict[str, tuple[str, list[str]]]:
+    """Return the version of each package in `RAY_LOCK`, and the packages that require it."""
+    entries = re.findall(
+        r"^([\w.-]+)==(\S+).*\n((?: .*\n)*)", RAY_LOCK.read_text("utf-8"), re.MULTILINE
+    )
+    return {
+        name: (version, re.findall(r"# +(?:via )?(?!via$)(\w[\w.-]*)$", notes, re.MULTILINE))
+        for name, version, notes in entries
+    }
+
+
+def _ray_packages() -> Iterator[Component]:
+    locked = _ray_lock()
+    for name, licence in RAY_LICENCES.items():
+        version, _ = locked[name]
+        yield Component(
+            name=name,
+            version=version,
+            purl=PackageURL("pypi", None, name, version),
+            bom_ref=f"{name}=={version}",
+            licenses=[DisjunctiveLicense(id=licence)],
+        )
+
+
+def _requirements(name: str) -> list[str]:
+    """Return the requirements of a package that is installed or is in `RAY_LICENCES`."""
+    if name in RAY_LICENCES:
+        return [other for other, (_, users) in _ray_lock().items() if name in users]
+    return requires(name) or []
+
+
 def _npm(name: str, version: str, licence: str) -> Component:
     group, _, short = name.rpartition("/")
     purl = PackageURL("npm", group or None, short, version)
@@ -115,7 +160,7 @@ def _npm(name: str, version: str, licence: str) -> Component:
 
 
 def _needs(left: dict[str, set[str]]) -> dict[str, set[str]]:
-    """Return the dependencies of each installed package on this Python version, starting from
+    """Return the dependencies of each package on this Python version, starting from
     `left`, which maps package names to their extras.
     """
     needs: dict[str, set[str]] = {}
@@ -123,7 +168,7 @@ def _needs(left: dict[str, set[str]]) -> dict[str, set[str]]:
     while left:
         name, extras = left.popitem()
         seen.setdefault(name, set()).update(extras)
-        for requirement in map(Requirement, requires(name) or ()):
+        for requirement in map(Requirement, _requirements(name)):
             marker, other = requirement.marker, canonicalize_name(requirement.name)
             if marker is None or any(marker.evaluate({"extra": extra}) for extra in extras):
                 needs.setdefault(name, set()).add(other)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import components
+from tests.unit.services.books.web.test_static_files import OURS
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +44,21 @@ def test_every_component_has_its_licence_and_a_place_in_the_graph(wheel: dict[st
     assert str(components.ROOT) not in json.dumps(wheel)
 
 
+def test_ray_is_listed_from_its_lock_file_because_it_may_not_be_installed(
+    wheel: dict[str, Any],
+) -> None:
+    lock = components.RAY_LOCK.read_text("utf-8")
+    locked = dict(re.findall(r"^([a-z0-9-]+)==([^ ;]+)", lock, re.MULTILINE))
+    listed = {re.sub(r"[-_.]+", "-", part["name"]).lower(): part for part in wheel["components"]}
+    assert {name: listed[name]["version"] for name in locked} == locked
+    assert listed["ray"]["scope"] == "optional"
+    dev_lock = (components.ROOT / "requirements-dev.lock").read_text("utf-8")
+    always_installed = re.findall(r"^([a-z0-9-]+)==", dev_lock, re.MULTILINE)
+    assert locked.keys() - always_installed == components.RAY_LICENCES.keys()
+    [ray] = [each for each in wheel["dependencies"] if each["ref"] == listed["ray"]["bom-ref"]]
+    assert {listed[name]["bom-ref"] for name in ("click", "protobuf")} <= set(ray["dependsOn"])
+
+
 @pytest.mark.control("PCI 6.3.2", "the software bill of materials lists vendored third-party files")
 def test_the_files_of_others_are_listed_as_the_manual_has_them(wheel: dict[str, Any]) -> None:
     manual = (components.ROOT / "docs/guides/web-interface.md").read_text("utf-8")
@@ -53,9 +69,8 @@ def test_the_files_of_others_are_listed_as_the_manual_has_them(wheel: dict[str, 
         assert f"| {name} | {part.version} | {licence.id} |" in manual
         listed |= {each.name.rpartition("/")[2] for each in part.components}
         assert str(part.purl) in {each["purl"] for each in wheel["components"]}
-    ours = {"asked.js", "books.css", "books.js", "mark.svg", "notices.css", "pay.js"}
     found = {each.name for each in components.STATIC.iterdir() if each.suffix != ".txt"}
-    assert listed == found - ours
+    assert listed == found - OURS
 
 
 def test_the_page_and_the_npm_package_list_what_is_joined_into_them() -> None:

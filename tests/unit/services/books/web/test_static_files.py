@@ -16,7 +16,10 @@ PINNED = {
     "ibm-plex-sans-latin-ext-wght-normal.woff2": "d160e20920ae4d6556518d352d3af27a74e9b0de3d8fe17b1c1044fc75aa2f81",
 }
 """Hashes of third-party files as published. `docs/guides/web-interface.md` lists their versions."""
-OURS = {"asked.js", "books.css", "books.js", "mark.svg", "notices.css", "cases.css", "pay.js"}
+OURS = {
+    "asked.js", "books.css", "books.js", "cases.css", "controls.css", "mark.svg", "notices.css",
+    "pay.js", "queue.css",
+}  # fmt: skip
 
 
 @pytest.mark.control("PCI 6.4.3", "page scripts match the hashes of their published versions")
