@@ -113,6 +113,13 @@ def questions(network: RealNetwork) -> Iterator[tuple[str, str]]:
     issuer, payer = network.root(1).hex(), network.root(2).hex()
     place, nothing = f"{issuer}/{settled.id.hex()}", f"{payer}/{'ee' * 32}"
     past = f"digest={'00' * 32}&valid_until_ms=1"
+    key = network.key("bank-a").public_key.format().hex()
+    deal = f"deal?request={'ee' * 32}&counterparty={issuer}"
+    for who in ("bank-a", "bank-b", "regulator"):
+        for account in (payer, "ee" * 20, "xyz"):
+            for route in ("limits", "controls", f"pending/{'ee' * 32}", "pending/1", deal, "deal"):
+                yield who, f"/v1/accounts/{account}/{route}"
+            yield from ((who, f"/v1/accounts/{account}/keys/{each}") for each in (key, "x"))
     for who, paths in {
         "central-bank": [f"/v1/{kind}/{place}" for kind in ("receipts", "transactions")],
         "bank-a": [

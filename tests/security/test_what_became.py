@@ -44,10 +44,10 @@ def test_both_routes_say_what_became_of_a_payment(
 
 
 def test_a_reason_of_a_later_release_is_told_as_its_number(stage: Stage) -> None:
-    outcome = replace(stage.node.ledger.receipt(1, 0).outcome, status=Status.REJECTED, reason=250)
+    outcome = replace(stage.node.ledger.receipt(1, 0).outcome, status=Status.REJECTED, reason=9999)
     assert (summarize_outcome(outcome).status, summarize_outcome(outcome).reason) == (
         "rejected",
-        "250",
+        "9999",
     )
 
 
