@@ -15,14 +15,19 @@ from tallystick.network.proofs.control_records import StoredLimitSet
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
 from tallystick.services.books.queries.limit_replay import Replay, current_sets, replay_change
 from tallystick.services.books.queries.name_lookup import participant_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.cli.change_replay import replay_fields, result_lines
-from tallystick.wallet.core.change_description import GovernanceState, Names, describe_change
+from tallystick.wallet.core.change_description import (
+    GovernanceState,
+    Names,
+    SetKey,
+    describe_change,
+)
 from tallystick.wallet.core.change_file import Entry
 from tallystick.wallet.core.control_builder import change_policy
 from tallystick.wallet.core.rule_plan import RulePlanner
@@ -62,7 +67,7 @@ def replay_rows(
     for _, _, holder in keys:
         if holder != NO_ACCOUNT and participant_of(look, holder) != bank:
             raise OperationalError(f"account {holder.hex()} is not an account of {bank_name}")
-    stored = {
+    stored: dict[SetKey, StoredLimitSet] = {
         (each.asset, each.tier, each.holder): StoredLimitSet(each.rows, 0, 0, NO_ACCOUNT, ZERO)
         for owner, each in current_sets(look, OPERATOR, sorted({key[0] for key in keys}))
         if owner == bank
@@ -103,7 +108,7 @@ def _unsigned(
         Parts(),
         planner.limit_sets(now),
         for_bank=planner.for_bank,
-        account=AccountId(terms.root_account(sender)),
+        account=terms.root_account(ParticipantId(sender)),
         id=PaymentId(ZERO),
         now_ms=0,
     )

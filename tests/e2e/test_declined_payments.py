@@ -142,6 +142,7 @@ def test_a_seizure_is_in_both_histories_and_the_export_shows_no_control(
                 assert (entry.kind, entry.moved, entry.received) == ("seize", moved, moved > 0)
         assert "seized" in run("account", "history", holder.account.hex(), *signs)
 
+        run("payees", "add", "Carla Beispiel", holder.account.hex(), *signs)
         file, config = tmp_path / "export.json", net.folder / "books/books.toml"
         run("people", "export", holder.account.hex(), "--config", config, "--output", file)
         (account,) = json.loads(file.read_text())["accounts"]
