@@ -11,6 +11,7 @@ whether another bank's account has used an id.
 
 from typing import Final
 
+from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState
 from tallystick.network.proofs.receipts import Cause, Receipt, Status, for_customer
@@ -32,9 +33,10 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.server.auth.tokens import Principal, Scope
 
-_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/")
-"""State key prefixes that a token bound to accounts may read. These records determine its balances
-and limits. The records of limit rows are excluded, because they also contain the hidden rows.
+_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/", CALENDAR)
+"""State key prefixes that a token bound to accounts may read. These records determine its balances,
+limits and statement dates. The records of limit rows are excluded, because they also contain the
+hidden rows.
 """
 
 _CONTROL_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)

@@ -10,15 +10,19 @@ from tallystick.network.iso20022.values import BusinessDayCriteria, BusinessDayR
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions.queues import date_number, date_of
+from tallystick.services.iso.identity import is_invalid_token
 from tallystick.services.iso.network_rules import NetworkRules
 from tallystick.services.iso.report_entries import moment_at
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import WalletError
+from tallystick.wallet.errors import Denied, WalletError
 
 REPORTS_MAX: Final = 1_000
 """Maximum number of combinations of date and currency in one request."""
 
 _EVENTS: Final = ("OPEN", "CUSTOMER_CUTOFF", "INTERBANK_CUTOFF", "CLOSE")
+_NOT_READABLE: Final = DayError(
+    "NARR", "The gateway's token may not read calendars. Give it the scope read:own."
+)
 
 
 async def business_days(
@@ -32,6 +36,8 @@ async def business_days(
     try:
         await wallet.learn_assets()
     except WalletError as error:
+        if isinstance(error, Denied) and not is_invalid_token(error):
+            return [_NOT_READABLE]
         raise OperationalError(f"cannot read the list of assets: {error.sentence}") from None
     known = sorted(it for it in wallet.terms.exponents if len(it) == 3 and not currency_fault(it))
     wanted = dict.fromkeys(
@@ -42,7 +48,11 @@ async def business_days(
     if len(wanted) > REPORTS_MAX:
         return [DayError("NARR", f"Request at most {REPORTS_MAX} dates and currencies at a time.")]
     named = {currency for _, currency in wanted}
-    calendars = {it: await rules.calendar(it, fresh=True) for it in known if it in named}
+    calendars: dict[str, CalendarRecord] = {}
+    for currency in named.intersection(known):
+        if (calendar := await rules.calendar(currency, fresh=True)) is None:
+            return [_NOT_READABLE]
+        calendars[currency] = calendar
     return [
         day_report(currency, calendars[currency], day, now_ms, zone)
         if currency in calendars

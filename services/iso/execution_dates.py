@@ -60,4 +60,6 @@ def instant_ms(day: date, clock: str, zone: tzinfo | None) -> int:
     is_end = clock.startswith("24")
     at = time.fromisoformat(f"00{clock[2:]}" if is_end else clock)
     moment = datetime.combine(day, at, at.tzinfo or zone)
-    return round(moment.timestamp() * 1_000) + is_end * 86_400_000
+    if is_end and day < date.max:
+        moment += timedelta(days=1)  # wall-clock arithmetic: the day may have 23 or 25 hours
+    return round(moment.timestamp() * 1_000)

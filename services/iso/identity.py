@@ -59,7 +59,7 @@ async def _holder(wallet: Wallet, key: bytes, accounts: Iterable[AccountId]) -> 
         try:
             found = await wallet.balance(account)
         except (Denied, NotFound) as error:  # another bank's account, or a mistyped one
-            if _is_invalid_token(error):
+            if is_invalid_token(error):
                 raise
             continue
         if key in found.keys:
@@ -75,7 +75,7 @@ async def credential_error(wallet: Wallet) -> str | None:
             async with asyncio.timeout(LOOKUP_S):
                 found = await wallet.balance()
         except WalletError as error:
-            if _is_invalid_token(error):
+            if is_invalid_token(error):
                 return (
                     f"the nodes rejected the token ({error.sentence}); renew the token in the "
                     "`token` file"
@@ -90,5 +90,6 @@ async def credential_error(wallet: Wallet) -> str | None:
     return None
 
 
-def _is_invalid_token(error: WalletError) -> bool:
+def is_invalid_token(error: WalletError) -> bool:
+    """Return whether the nodes reject the token itself, rather than a request outside its scope."""
     return isinstance(error, Denied) and error.reason is RejectReason.UNAUTHENTICATED

@@ -1,7 +1,8 @@
 """Tracks the ledger state that determines how the gateway signs a payment: the protocol level,
 whether its account is a settlement account, and the currencies' calendars.
 
-A stale value cannot cause a second payment, because every form of a payment has the same id.
+A stale value cannot cause a second payment, because every form of a payment has the same id. A
+token that may submit but not read this state must not stop payments.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, NO_CALE
 from tallystick.network.proofs.governance_records import ROLE, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.services.iso.identity import is_invalid_token
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, WalletError
 
@@ -39,7 +41,7 @@ class NetworkRules:
         self._wallet = wallet
         self._bank = bank
         self._known: Capabilities | None = None
-        self._calendars: dict[str, CalendarRecord] = {}
+        self._calendars: dict[str, CalendarRecord | None] = {}
 
     async def run(self) -> None:
         """Refresh the state until cancelled, so that a slow node does not delay payments."""
@@ -64,26 +66,38 @@ class NetworkRules:
         self._known, self._calendars = Capabilities(level, may_queue), {}
         return self._known
 
-    async def calendar(self, asset: str, *, fresh: bool = False) -> CalendarRecord:
-        """Return an asset's proven calendar, or `NO_CALENDAR`. `fresh` bypasses the cache."""
+    async def calendar(self, asset: str, *, fresh: bool = False) -> CalendarRecord | None:
+        """Return an asset's proven calendar, `NO_CALENDAR`, or None if the token may not read it.
+
+        `fresh` bypasses the cache.
+        """
         if (await self.current()).level < QUEUES_LEVEL:
             return NO_CALENDAR
-        if not fresh and (cached := self._calendars.get(asset)) is not None:
-            return cached
+        if not fresh and asset in self._calendars:
+            return self._calendars[asset]
+        found = None
         try:
             value = (await self._wallet.record(f"calendar/{asset}")).value
+            found = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
         except WalletError as error:
-            raise OperationalError(f"cannot read the {asset} calendar: {error.sentence}") from None
-        found = self._calendars[asset] = (
-            NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
-        )
+            if not _is_out_of_scope(error):
+                why = f"cannot read the {asset} calendar: {error.sentence}"
+                raise OperationalError(why) from None
+        self._calendars[asset] = found
         return found
 
     async def _level(self) -> int:
-        found = await self._wallet.level()
-        if all(node.error is not None for node in found.nodes):
+        try:
+            found = await self._wallet.level()
+            levels = [found.level for node in found.nodes if node.error is None]
+        except Denied as error:
+            if not _is_out_of_scope(error):
+                raise
+            # Without the validator set, trust only a level that every responding node has reached.
+            levels = [node.status.level for node in await self._wallet.status() if node.status]
+        if not levels:
             raise OperationalError("cannot read the protocol level: no node responds")
-        return found.level
+        return min(levels)
 
     async def _is_settlement_account(self) -> bool:
         wallet = self._wallet
@@ -91,8 +105,12 @@ class NetworkRules:
             return True
         try:
             value = (await wallet.record(f"bank-role/{self._bank}/{SETTLEMENT_ACCOUNT}")).value
-        except Denied:
-            # A token that is bound to accounts may not read roles. An expired one fails here too.
-            await wallet.balance()
+        except Denied as error:
+            if not _is_out_of_scope(error):
+                raise
             return False
         return value is not None and ROLE.decode(value).holder == wallet.account
+
+
+def _is_out_of_scope(error: WalletError) -> bool:
+    return isinstance(error, Denied) and not is_invalid_token(error)

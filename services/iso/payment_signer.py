@@ -14,6 +14,7 @@ from datetime import datetime, tzinfo
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
@@ -77,7 +78,8 @@ class PaymentSigner:
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if allowed.level >= HOLDS_LEVEL else None
         if allowed.may_queue:
-            calendar = await self.rules.calendar(asset)
+            # If the token may not read the calendar, the ledger still applies the cut-offs.
+            calendar = await self.rules.calendar(asset) or NO_CALENDAR
             queue = queue_terms(message, now, calendar, hold_ms or self.queue_for_ms)
             if isinstance(queue, Verdict):
                 return queue

@@ -5,15 +5,15 @@ The ledger enforces the terms and the cut-offs. This module is pure.
 """
 
 from dataclasses import dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta, tzinfo
 from typing import Final
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation, Return
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.transactions import Priority
-from tallystick.network.wire.transactions.queues import date_number
-from tallystick.services.iso.execution_dates import dates_in, instant_ms
+from tallystick.network.wire.transactions.queues import BusinessDay, date_number, date_of
+from tallystick.services.iso.execution_dates import CLOCK_SKEW_MAX, dates_in, instant_ms
 from tallystick.services.iso.payment_status import OPEN, TOO_LATE, Verdict, refused
 
 WAIT_MS_MAX: Final = 7 * 24 * 3_600_000
@@ -35,7 +35,7 @@ class QueueTerms:
 
     settle_by_ms: int
     earliest_ms: int
-    """0 if the payment is due."""
+    """0 if the payment is due, even on a validator whose clock is behind."""
     priority: Priority
     is_for_customer: bool
 
@@ -53,19 +53,25 @@ def queue_terms(
         wait_ms: How long the payment waits from its earliest time if it has no `RjctTm`.
     """
     now_ms = round(now.timestamp() * 1_000)
-    ((_, start),) = dates_in(message)
+    content, ((_, start),) = message.content, dates_in(message)
     day, clock = date.fromisoformat(start[:10]), start.partition("T")[2]
     earliest_ms = instant_ms(day, clock, now.tzinfo) if clock else 0
-    coming = calendar.day_at(now_ms)
-    is_coming = coming is not None and coming.date == date_number(day)
-    if coming is not None and is_coming and coming.open_ms <= now_ms + OPENING_MS_MAX:
-        earliest_ms = max(earliest_ms, coming.open_ms)
+    if isinstance(content, Initiation) and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
+        day = datetime.fromtimestamp(earliest_ms / 1_000, now.tzinfo).date()
+    dated = calendar.day_at(now_ms)
+    if dated and (dated.date != date_number(day) or dated.open_ms > now_ms + OPENING_MS_MAX):
+        dated = None
+    if dated is not None:
+        if clock and not isinstance(content, Initiation):
+            earliest_ms = _within_day_ms(dated, clock, now.tzinfo, dated.open_ms - 1) or earliest_ms
+        earliest_ms = max(earliest_ms, dated.open_ms)
     elif day > now.date() and (not clock or earliest_ms > now_ms):
         return NOT_DUE
-    content = message.content
     settle_by_ms = max(now_ms, earliest_ms) + wait_ms
     if isinstance(content, CustomerTransfer | BankTransfer) and content.reject_time:
-        settle_by_ms = instant_ms(day, content.reject_time, now.tzinfo)
+        clock, after_ms = content.reject_time, max(now_ms, earliest_ms)
+        within_ms = _within_day_ms(dated, clock, now.tzinfo, after_ms) if dated else None
+        settle_by_ms = within_ms or instant_ms(day, clock, now.tzinfo)
     if settle_by_ms <= now_ms:
         return refused(TOO_LATE, "RjctTm had passed before the payment reached the ledger.")
     if settle_by_ms <= earliest_ms:
@@ -75,7 +81,23 @@ def queue_terms(
     priority = content.priority if isinstance(content, _INTERBANK) else None
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
-        earliest_ms if earliest_ms > now_ms else 0,
+        earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
         _PRIORITIES.get(priority, Priority.NORMAL),
         isinstance(content, CustomerTransfer | Initiation),
     )
+
+
+def _within_day_ms(day: BusinessDay, clock: str, zone: tzinfo | None, after_ms: int) -> int | None:
+    """Return the instant after `after_ms` at which a time of day occurs during a business day.
+
+    A business day can span midnight, locally or in the time's UTC offset, so the instant may be on
+    the date before or after. Returns None if there is none, and for 00:00:00 and 24:00:00, which
+    senders use to mean "no restriction".
+    """
+    if clock.strip().startswith(("00:00:00", "24")):
+        return None
+    for days in (0, -1, 1):
+        at_ms = instant_ms(date_of(day.date) + timedelta(days=days), clock, zone)
+        if day.open_ms <= at_ms <= day.close_ms:
+            return at_ms if at_ms > after_ms else None
+    return None

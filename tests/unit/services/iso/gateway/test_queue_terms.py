@@ -1,6 +1,6 @@
 """A message's dates, times and priority determine how it waits in the ledger's queue."""
 
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -14,6 +14,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tallystick.services.iso.business_days import day_report
+from tallystick.services.iso.execution_dates import instant_ms
 from tallystick.services.iso.pacs008_builder import pacs008_for_order
 from tallystick.services.iso.payment_status import rejected
 from tallystick.services.iso.queue_terms import NOT_DUE, QueueTerms, queue_terms
@@ -69,6 +70,15 @@ def times(start: str = "", end: str = "") -> str:
         (28, times(end="10:00:00"), 10, "AB03"),
         (28, times("12:00:00", "12:00:00"), 10, "DT01"),
         (28, times(end="06:30:00"), 6, "DT01"),
+        # These times are in the evening on which the business day opens.
+        (29, times("21:00:00", "23:00:00"), 19, (ms(28, 21), ms(28, 23))),
+        (29, times("21:00:00Z", "09:00:00Z"), 19, (ms(28, 22), ms(29, 10))),
+        (29, times("21:00:00"), 22, (0, ms(28, 23))),
+        (29, times(end="23:00:00"), 21, (0, ms(28, 23))),
+        # These deadlines are after the close.
+        (29, times(end="21:00:00"), 22, (0, ms(29, 21))),
+        (29, times("09:00:00", "23:00:00"), 21, (ms(29, 9), ms(29, 23))),
+        (29, times(end="24:00:00"), 21, (0, ms(30, 0))),
     ],
 )
 def test_earliest_and_latest_time(day, more, hour, expected):
@@ -77,6 +87,45 @@ def test_earliest_and_latest_time(day, more, hour, expected):
         assert (terms.earliest_ms, terms.settle_by_ms) == expected
     else:
         assert (terms.reason or terms) == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "start", "end", "hours"),
+    [
+        ("Asia/Tokyo", "23:00:00Z", "03:00:00Z", (8, 12)),
+        ("Asia/Tokyo", "22:00:00Z", "23:00:00Z", (7, 8)),
+        ("America/New_York", "00:30:00Z", "01:00:00Z", (19.5, 20)),
+        ("America/New_York", "15:00:00Z", "01:00:00Z", (10, 20)),
+    ],
+)
+def test_utc_times_fall_in_a_business_day_that_spans_midnight_in_utc(zone, start, end, hours):
+    midnight = datetime(2027, 1, 28, tzinfo=ZoneInfo(zone))
+
+    def local_ms(hour: float) -> int:
+        return int(midnight.timestamp() * 1_000 + hour * HOUR_MS)
+
+    calendar = replace(NO_CALENDAR, days=(BusinessDay(20270128, local_ms(6), *[local_ms(21)] * 3),))
+    terms = queue_terms(message(28, times(start, end)), midnight, calendar, HOUR_MS)
+    assert (terms.earliest_ms, terms.settle_by_ms) == tuple(map(local_ms, hours))
+
+
+@pytest.mark.parametrize(("day", "hours"), [(date(2027, 3, 28), 23), (date(2027, 10, 31), 25)])
+def test_a_day_with_a_daylight_saving_change_ends_at_midnight(day, hours):
+    start_ms, end_ms = (instant_ms(day, clock, ZURICH) for clock in ("00:00:00", "24:00:00"))
+    assert end_ms - start_ms == hours * HOUR_MS
+
+
+@pytest.mark.parametrize(("more", "hour"), [("", 7), (times("15:00:00"), 15)])
+def test_the_ledger_enforces_an_earliest_time_that_the_gateways_clock_has_just_passed(more, hour):
+    now = at(28, hour) + timedelta(seconds=2)
+    assert queue_terms(message(28, more), now, CALENDAR, HOUR_MS).earliest_ms == ms(28, hour)
+
+
+def test_an_order_for_later_today_can_state_its_time_in_another_zone():
+    asked = "<DtTm>2027-01-29T00:00:00+09:00</DtTm>"
+    text = document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", asked)
+    terms = queue_terms(next(read_in_parts([text.encode()])), at(28, 10), CALENDAR, HOUR_MS)
+    assert terms.earliest_ms == ms(28, 16)
 
 
 @pytest.mark.parametrize(
