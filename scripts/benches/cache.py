@@ -108,7 +108,7 @@ class Ledger:
             "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             payments,
         )
-        file.executemany("INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", entries)
+        file.executemany("INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0)", entries)
         file.execute("UPDATE generations SET height = ?", (self.height,))
 
 
