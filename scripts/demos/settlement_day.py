@@ -1,10 +1,12 @@
 """The `settlement-day` demo: four banks settle several times their money in one short business day,
 with a gridlock that netting resolves, a customer cut-off, a close, and matching statements.
+
+A day in progress cannot be shortened, so the demo publishes the cut-offs only after the day's
+payments have settled. A slow machine therefore cannot miss them.
 """
 
 import argparse
 import asyncio
-import time
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -16,6 +18,7 @@ from demos.display import DemoConsole
 from demos.network import DemoSetup, run_demo
 from localnet.network import BOOKS, LocalNetwork
 from tallystick import BusinessDay, Interim, LocalSigner, Outcome, Settled, Wallet
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.transactions.queues import date_number
 
 CENTRAL_BANK = "central-bank"
@@ -23,8 +26,10 @@ BANKS = A, B, C, D = "bank-a", "bank-b", "bank-c", "bank-d"
 OPENING = 100_000
 GRIDLOCK = ((A, B, 250_000), (B, C, 260_000), (C, D, 270_000), (D, A, 240_000))
 CYCLES = 8
-PHASES_S = (0, 18, 24, 25)
-"""The opening, the two cut-offs and the close, in seconds from the start of the day."""
+INTERBANK_MS_MIN, INTERBANK_MS_MAX = 10_000, 90_000
+"""The limits on the time between the two cut-offs. Within them, it is as long as the day's payments
+took, so that it grows on a slow machine.
+"""
 TIMEOUT_S = 120.0
 
 Facts = dict[str, Any]
@@ -57,7 +62,9 @@ class SettlementDay:
     expected: dict[str, Decimal] = field(default_factory=dict)
     """Each bank's balance according to its receipts."""
     settled: Decimal = Decimal(0)
-    date: date = field(default_factory=lambda: datetime.now(UTC).date())
+    open_ms: int = field(default_factory=unix_ms)
+    date: date = field(init=False)
+    """The business date, which is set with the cut-offs."""
 
     async def run(self) -> bool:
         async with AsyncExitStack() as stack:
@@ -69,23 +76,22 @@ class SettlementDay:
         return True
 
     async def open(self) -> bool:
-        self.stage.chapter(
-            "Open the day", f"Each bank gets {OPENING:,} USD. The day lasts {PHASES_S[-1]} seconds."
-        )
+        self.stage.chapter("Fund the banks", f"Each bank starts the day with {OPENING:,} USD.")
         issuer = self.wallets[CENTRAL_BANK]
         accounts = [self.wallets[name].account for name in BANKS]
-        issued = await asyncio.gather(*(issuer.issue(it, str(OPENING), "USD") for it in accounts))
+        issued = await asyncio.gather(
+            *(issuer.issue(it, str(OPENING), "USD", timeout_s=TIMEOUT_S) for it in accounts)
+        )
         self.expected = dict.fromkeys(BANKS, Decimal(OPENING))
-        now_ms = round(time.time() * 1_000)
-        day = BusinessDay(date_number(self.date), *(now_ms + 1_000 * each for each in PHASES_S))
-        opened = await issuer.set_calendar(await issuer.plan_calendar("USD", [day]))
-        return self.stage.check(all((*issued, opened)), f"business day {self.date} is open")
+        return self.stage.check(all(issued), f"{OPENING * len(BANKS):,} USD is issued")
 
     async def gridlock(self) -> bool:
         self.stage.chapter(
             "Resolve a gridlock", "Each bank owes the next one more than twice its balance."
         )
-        alone = await self.wallets[A].pay(self.wallets[B].account, str(GRIDLOCK[0][2]), "USD")
+        alone = await self.wallets[A].pay(
+            self.wallets[B].account, str(GRIDLOCK[0][2]), "USD", timeout_s=TIMEOUT_S
+        )
         passed = self.stage.check(
             code_of(alone) == "INSUFFICIENT_FUNDS", "as a plain payment, the first one is rejected"
         )
@@ -127,11 +133,12 @@ class SettlementDay:
 
     async def close(self) -> bool:
         self.stage.chapter(
-            "Pass the cut-off and close", "Customer payments end before interbank ones."
+            "Pass the cut-off and close",
+            "The central bank sets today's cut-offs. Customer payments end before interbank ones.",
         )
         unfunded = await self.send(C, A, 900_000)
-        while (await self.wallets[A].calendar("USD")).phase.value == "open":
-            await asyncio.sleep(0.25)
+        if not await self.set_cutoffs():
+            return False
         late, own = await asyncio.gather(self.send(A, B, 500, True), self.send(D, B, 700))
         own = await self.finish((D, B, 700), own)
         left = await self.finish((C, A, 900_000), unfunded)
@@ -164,6 +171,20 @@ class SettlementDay:
 
     # -- helpers --
 
+    async def set_cutoffs(self) -> bool:
+        """Publish a business day whose customer cut-off is now."""
+        issuer, now_ms = self.wallets[CENTRAL_BANK], unix_ms()
+        left_ms = min(max(now_ms - self.open_ms, INTERBANK_MS_MIN), INTERBANK_MS_MAX)
+        self.date = datetime.fromtimestamp(now_ms // 1_000, UTC).date()
+        cutoffs = now_ms, now_ms + left_ms
+        day = BusinessDay(date_number(self.date), self.open_ms, *cutoffs, cutoffs[1] + 1_000)
+        planned = await issuer.plan_calendar("USD", [day])
+        return self.stage.check(
+            bool(await issuer.set_calendar(planned, timeout_s=TIMEOUT_S)),
+            f"business day {self.date}: the customer cut-off is now, and the interbank cut-off is "
+            f"in {left_ms / 1_000:.0f} seconds",
+        )
+
     def wallet(self, name: str) -> Wallet:
         folder = self.network.folder / "wallets"
         password = (folder / f"{name}.password").read_text()
@@ -174,7 +195,11 @@ class SettlementDay:
         self, payer: str, payee: str, amount: int, for_customer: bool = False
     ) -> Outcome:
         return await self.wallets[payer].queue_payment(
-            self.wallets[payee].account, str(amount), "USD", for_customer=for_customer
+            self.wallets[payee].account,
+            str(amount),
+            "USD",
+            for_customer=for_customer,
+            timeout_s=TIMEOUT_S,
         )
 
     async def finish(self, order: tuple[str, str, int], outcome: Outcome) -> Outcome:
