@@ -144,6 +144,7 @@ def verify(
 ) -> None:
     """Check every row of an export against the certified history, without a node."""
     require("pyarrow", "verify", as_json)
+    require("duckdb", "verify", as_json)
     from tallystick.cli.audit.export import verify_export
 
     verify_export(folder, genesis, None if through is None else through.date(), as_json)

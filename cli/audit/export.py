@@ -22,7 +22,6 @@ from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.manifest import Manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
 from tallystick.node.maintenance.export.tables import day_of
-from tallystick.node.maintenance.export.verifier import Verifier
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import ProblemFound
@@ -83,6 +82,8 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
 
 def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bool) -> None:
     """Verify an export, print the result, and exit with the corresponding code."""
+    from tallystick.node.maintenance.export.verifier import Verifier  # only this needs DuckDB
+
     display, problem = ProgressDisplay(as_json), None
     if not folder.is_dir():
         fail(as_json, f"{folder} is not a directory")

@@ -29,6 +29,12 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
     """Run SQL on an export, and print the result of its last statement."""
     if not any(folder.glob("day=*")):
         fail(as_json, f"{folder} does not contain an exported day")
+    if "=" in str(folder.resolve()):
+        fail(
+            as_json,
+            f"the path {folder.resolve()} contains '='. DuckDB reads NAME=VALUE as a partition, "
+            "which replaces the column NAME in every row. Rename or move the folder",
+        )
     try:
         with connect(folder) as connection:
             if not connection.extract_statements(sql):

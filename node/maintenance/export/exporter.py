@@ -21,6 +21,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export.manifest import (
+    DRAFT_FOLDER,
     MANIFEST_FILE,
     Closing,
     Manifest,
@@ -172,7 +173,7 @@ class Exporter:
         blocks = self._certified(working)
         ahead, certificate = next(blocks)
         while (day := day_of(ahead[0].header.time_ms)) <= self.through:
-            first, draft = working.ledger.height + 1, self._work / "scratch" / "day"
+            first, draft = working.ledger.height + 1, self.folder / DRAFT_FOLDER
             with ExitStack() as stack:
                 writers = {}
                 if day not in self.existing:

@@ -1,5 +1,6 @@
 """The folder of one exported day, and the manifest that ties it to certified blocks."""
 
+import os
 from collections.abc import Sequence
 from datetime import date
 from hashlib import file_digest
@@ -21,6 +22,8 @@ from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 MANIFEST_FILE: Final = "manifest.json"
 MANIFEST_BYTES_MAX: Final = 1024 * 1024
+DRAFT_FOLDER: Final = Path(".work/scratch/day")
+"""Where the unfinished day is written, relative to the export."""
 _PREFIX: Final = "day="
 
 
@@ -128,6 +131,20 @@ def days_in(export: Path) -> list[date]:
             raise Mismatch(Kind.BAD_FILE, f"{path.name!r} does not belong to the export")
         days.append(day)
     return days
+
+
+def check_no_stray_tables(export: Path, days: Sequence[date]) -> None:
+    """Raise `Mismatch` for a table's file outside the days' folders, which a query with a wider
+    pattern such as `**/payments.parquet` would also read. A running export's draft is allowed.
+    """
+    names = {table.file_name for table in TABLES}
+    allowed = {DRAFT_FOLDER, *(Path(folder_name(day)) for day in days)}
+    for parent, _, files in os.walk(export):
+        folder = Path(parent).relative_to(export)
+        for name in () if folder in allowed else sorted(files):
+            if name.lower() in names:
+                what = f"{str(folder / name)!r} does not belong to the export"
+                raise Mismatch(Kind.BAD_FILE, what)
 
 
 def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:

@@ -1,7 +1,4 @@
-"""Streams rows into a Parquet file, and compares a Parquet file with the rows it should have.
-
-This is the only module of the export that needs PyArrow.
-"""
+"""Streams rows into a Parquet file, and compares a Parquet file with the rows it should have."""
 
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence
@@ -35,7 +32,7 @@ _TYPES: Final = {
     "blob": pa.binary(),
 }
 _AS_NUMBER: Final = {"timestamp": pa.int64(), "date": pa.int32()}
-_WITH_STATISTICS: Final = ("height", "block_time", "business_date")
+WITH_STATISTICS: Final = ("height", "block_time", "business_date")
 _UNIQUE: Final = ("digest", "id", "raw", "block_hash", "header", "result", "certificate")
 
 
@@ -55,7 +52,8 @@ class TableWriter:
             self._schema,
             compression="zstd",
             use_dictionary=[name for name in self._schema.names if name not in _UNIQUE],
-            write_statistics=[name for name in self._schema.names if name in _WITH_STATISTICS],
+            write_statistics=[name for name in self._schema.names if name in WITH_STATISTICS],
+            write_page_index=False,
         )
         self._pending: list[Row] = []
         self._batches: list[Any] = []

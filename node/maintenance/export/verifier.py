@@ -13,6 +13,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
+from duckdb import DuckDBPyConnection
+
 from tallystick.network.proofs.merkle import root_of
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, Verify
 from tallystick.network.wire import bounds
@@ -26,9 +28,11 @@ from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export.block_rows import CERTIFICATE
+from tallystick.node.maintenance.export.duckdb_check import duckdb_difference, open_duckdb
 from tallystick.node.maintenance.export.manifest import (
     MANIFEST_FILE,
     Manifest,
+    check_no_stray_tables,
     days_in,
     folder_name,
     manifest_of,
@@ -75,7 +79,8 @@ class Verifier:
         if not days:
             raise OperationalError(f"{self.folder} does not contain an exported day")
         manifests = [read_manifest(self.folder, day, self.genesis) for day in days]
-        with temporary_store(None) as store:
+        check_no_stray_tables(self.folder, days)
+        with temporary_store(None) as store, open_duckdb() as duckdb:
             working = WorkingLedger(self.genesis, store, self.check_vote, None)
             for manifest in manifests:
                 if manifest.first_height > working.ledger.height + 1:
@@ -84,7 +89,7 @@ class Verifier:
                     day = _Day(self.folder, manifest, working, stack)
                     while day.next_block():
                         self.progress("blocks", working.ledger.height, manifests[-1].last_height)
-                    day.finish()
+                    day.finish(duckdb)
                 deque(working.sweep(), maxlen=0)
                 self.verified.append(manifest)
         if self.through is not None and manifests[-1].decoded_closing().day <= self.through:
@@ -196,7 +201,7 @@ class _Day:
         what = "the block's rows in transactions.parquet do not match its certified root"
         raise self._blocks.changed(0, what)
 
-    def finish(self) -> None:
+    def finish(self, duckdb: DuckDBPyConnection) -> None:
         """Verify that the day is complete, then its closing state, and then its manifest."""
         ledger, manifest = self._working.ledger, self._manifest
         proof = manifest.decoded_closing()
@@ -214,6 +219,10 @@ class _Day:
         for name in Manifest.__struct_fields__:
             if getattr(manifest, name) != getattr(true, name):
                 raise self._bad(f"has correct rows, but `{name}` in its manifest does not match")
+        for table in TABLES:
+            if what := duckdb_difference(duckdb, self._folder / table.file_name, table):
+                message = f"{folder_name(self._day)}/{table.file_name} {what}"
+                raise Mismatch(Kind.BAD_FILE, message, self._day, table.name)
 
 
 def _placeholder(header: Header, result: Result) -> Certificate:

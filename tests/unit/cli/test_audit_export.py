@@ -73,6 +73,12 @@ def test_a_command_succeeds_or_gives_the_reason(
     assert (found, message in output) == (code, True), output
 
 
+def test_a_folder_name_cannot_replace_a_column(folder: Path) -> None:
+    shutil.copytree(folder / "out", folder / "status=rejected")
+    code, output = audit(folder, "query status=rejected 'SELECT DISTINCT status FROM payments'")
+    assert (code, "Rename or move the folder" in output) == (1, True), output
+
+
 def test_the_json_report_locates_an_edited_row(folder: Path) -> None:
     forged = shutil.copytree(folder / "out", folder / "forged")
     forge(forged, FIRST, "payments", lambda rows: rows[1].update(moved_minor=1))

@@ -3,8 +3,10 @@
 import shutil
 from collections.abc import Callable
 from datetime import date, timedelta
+from hashlib import sha256
 from pathlib import Path
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
@@ -13,6 +15,7 @@ from tallystick.network.wire.blocks import RESULT, link_of
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export.block_rows import CERTIFICATE
+from tallystick.node.maintenance.export.duckdb_check import _same_rows
 from tallystick.node.maintenance.export.manifest import CLOSING, Closing
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
 from tallystick.node.maintenance.export.tables import TABLES, day_of
@@ -144,6 +147,8 @@ def test_a_missing_day_is_named(folder: Path, day: date, message: str) -> None:
         (lambda day: shutil.copy(day / "assets.parquet", day / "limits.parquet"), "the columns"),
         (lambda day: (day / "more.parquet").touch(), "does not belong to the export"),
         (lambda day: shutil.copytree(day, f"{day} copy"), "does not belong to the export"),
+        (lambda day: shutil.copytree(day, day.with_name("more")), "does not belong to the export"),
+        (lambda day: shutil.copytree(day, day / "more"), "does not belong to the export"),
         (lambda day: shutil.copytree(day, day.with_name(f"day={FOURTH}")), "is the manifest of"),
         (lambda day: (day / "manifest.json").write_text("{"), "manifest.json is malformed"),
         (lambda day: (day.parent / "views.sql").write_text("SELECT 1"), "views.sql was changed"),
@@ -166,6 +171,42 @@ def test_statistics_that_would_hide_rows_from_a_query_are_refused(folder: Path) 
     true, false = (each.days.to_bytes(4, "little") for each in (days, days - timedelta(days=1)))
     path.write_bytes(data[:footer] + data[footer:].replace(true, false))
     assert "has false statistics for business_date" in str(mismatch(folder))
+
+
+def test_statistics_that_only_duckdb_reads_are_refused(folder: Path) -> None:
+    forge(folder, FIRST, "payments", lambda _: None)  # writes statistics for every column
+    path = folder / f"day={FIRST}/payments.parquet"
+    data, writer = path.read_bytes(), pq.read_metadata(path).created_by.encode()
+    footer = len(data) - 8 - int.from_bytes(data[-8:-4], "little")
+    distrusted = b"parquet-mr version 1.7.0".ljust(len(writer))  # PyArrow ignores its statistics
+    data = data[:footer] + data[footer:].replace(b"settled", b"rettled").replace(writer, distrusted)
+    path.write_bytes(data)
+    checksum = sha256(data).hexdigest()
+    forge_manifest(folder, FIRST, lambda each: each["tables"]["payments"].update(sha256=checksum))
+    found = mismatch(folder)
+    assert (found.kind, found.table, "statistics" in str(found)) == (
+        Kind.BAD_FILE,
+        "payments",
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("theirs", "is_same"),
+    [
+        ([[1], [], [2, 3, 4], [5]], True),
+        ([[1, 2, 3, 4]], False),
+        ([[1, 2, 3, 4, 5, 6]], False),
+        ([[1, 2, 3, 4, 5], [6]], False),
+        ([[1, 2, 3], [0, 5]], False),
+    ],
+)
+def test_two_readers_are_compared_across_batches(theirs: list[list[int]], is_same: bool) -> None:
+    streams = (
+        (pa.record_batch({"value": pa.array(each, pa.int64())}) for each in batches)
+        for batches in ([[1, 2], [3, 4, 5]], theirs)
+    )
+    assert _same_rows(*streams) == is_same
 
 
 def test_another_network_and_another_format_are_refused(folder: Path) -> None:
