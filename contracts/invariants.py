@@ -148,7 +148,7 @@ def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> No
     for transaction, outcome in _outcomes_of(parties, everything, result.outcomes):
         for posting in postings_of(transaction, outcome):
             if posting.account in parties:
-                held = balances[posting.account]
+                held = balances[AccountId(posting.account)]
                 held[posting.asset] += posting.in_minor - posting.out_minor
                 if held[posting.asset] < 0 and outcome.cause != Cause.FUNDED:
                     broken("an outcome overdraws an account", index=outcome.index)

@@ -120,7 +120,10 @@ class DvpDemo:
         )
         repeated = await self.commit(BUYER, deal)
         positions = await self.show_positions()
-        expected = {SELLER: (998_500, 500), BUYER: (1_500, 1_000)}
+        expected = {
+            SELLER: (Decimal(998_500), Decimal(500)),
+            BUYER: (Decimal(1_500), Decimal(1_000)),
+        }
         passed &= self.stage.check(
             repeated == second and positions == expected, "a repeated commitment moves nothing"
         )
@@ -158,7 +161,7 @@ class DvpDemo:
         opening = self.deal("repo-7/open", BUYER, "500", CENTRAL_BANK, cash)
         await self.commit(BUYER, opening)
         outcomes.append(await self.commit(CENTRAL_BANK, opening))
-        borrowed = (await self.show_positions())[BUYER] == (491_500, 500)
+        borrowed = (await self.show_positions())[BUYER] == (Decimal(491_500), Decimal(500))
         closing = self.deal("repo-7/close", CENTRAL_BANK, "500", BUYER, cash)
         await self.commit(CENTRAL_BANK, closing)
         outcomes.append(await self.commit(BUYER, closing))

@@ -149,7 +149,7 @@ async def build_books_server(config: BooksConfig, source: Path, database: Databa
         issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, unix_ms)
     pays = PaymentSubmitter(network)
     add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
-    app[USAGE] = UsageReader(network, config.token)
+    app[USAGE] = UsageReader(network, config.token).__call__
     server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
 

@@ -136,7 +136,8 @@ async def _decision(
     asset = present(payment.asset, "held payment has no asset")
     if case.legs:
         total = sum(leg.asked_minor or 0 for leg in case.legs if leg.asset == asset)
-        pending = PendingKey(payment.payer.account, payment.id, case.digest, asset.code, total)
+        payer, id_ = AccountId(payment.payer.account), PaymentId(payment.id)
+        pending = PendingKey(payer, id_, case.digest, asset.code, total)
         draft, made = await resolution(visit, pending, _RESOLVE_ACTIONS[ruling], account)
         return draft if made is None else None
     return hold_builder.decide(

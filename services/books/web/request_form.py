@@ -16,6 +16,7 @@ from msgspec import DecodeError, json, msgpack, structs
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
@@ -162,7 +163,7 @@ def _shares(plain: PaymentRequest, terms: Terms, text: str) -> tuple[Share, ...]
             f"{plain.asset}. Request a larger amount, because your own account receives the rest."
         )
     amounts[plain.payee] = plain.amount_minor - others_minor
-    return tuple(Share(*each) for each in sorted(amounts.items()))
+    return tuple(Share(AccountId(payee), minor) for payee, minor in sorted(amounts.items()))
 
 
 def _minor(terms: Terms, typed: str, asset: str) -> int:
