@@ -116,7 +116,7 @@ def test_a_shop_captures_part_of_one_authorization_and_voids_another(net: Runnin
 
     page = shop.pages.open(path)
     assert (
-        "only 120.00 USD is authorized" in shop.submit(page, action="capture", amount="120.01").text
+        "Only 120.00 USD is authorized" in shop.submit(page, action="capture", amount="120.01").text
     )
     late = shop.submit(page, action="capture", amount="50")
     assert (
