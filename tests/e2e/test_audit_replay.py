@@ -2,7 +2,9 @@
 
 import json
 import subprocess
+from concurrent.futures import Future
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -46,6 +48,27 @@ def test_ray_replaces_a_killed_worker(month: Month) -> None:
         code, output = replay_killing_a_worker(["--config", str(month.config)], cluster)
     assert code == 0, output
     assert "segments: 4, workers: 2, workers lost: 1" in output
+
+
+@pytest.mark.parametrize("outcome", ["rows", OSError("lost")])
+@pytest.mark.parametrize("is_early", [True, False])
+def test_a_call_gets_its_outcome_even_if_ray_completes_it_at_once(
+    outcome: object, is_early: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ray = pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
+    from tallystick.node.maintenance.replay.ray_workers import RayActor
+
+    source: Future[object] = Future()
+    complete = source.set_exception if isinstance(outcome, OSError) else source.set_result
+    actor = Mock(**{"call.remote.return_value.future.return_value": source})
+    monkeypatch.setattr(ray, "remote", lambda **_: lambda _: Mock(remote=lambda *_: actor))
+    if is_early:
+        complete(outcome)
+    call = RayActor(b"").submit("compare")
+    assert not call.cancel()
+    if not is_early:
+        complete(outcome)
+    assert (call.exception(0) or call.result(0)) is outcome
 
 
 def test_a_running_observer_writes_encrypted_snapshots_that_a_replay_confirms(

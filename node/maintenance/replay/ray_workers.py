@@ -57,9 +57,25 @@ class RayActor:
         self._actor = ray.remote(num_cpus=1)(SegmentExecutor).remote(genesis, verify_vote, None)
 
     def submit(self, method: str, *arguments: object) -> Future[Any]:
-        future: Future[Any] = self._actor.call.remote(method, *arguments).future()
-        future.set_running_or_notify_cancel()  # Ray cannot complete a future that was cancelled
-        return future
+        return _uncancellable(self._actor.call.remote(method, *arguments).future())
 
     def stop(self) -> None:
         ray.kill(self._actor)
+
+
+def _uncancellable(source: Future[Any]) -> Future[Any]:
+    """Return a future with the outcome of `source`, which may already be complete.
+
+    Ray cannot complete a future that was cancelled, so callers never get Ray's own.
+    """
+    copy: Future[Any] = Future()
+    copy.set_running_or_notify_cancel()
+
+    def complete(done: Future[Any]) -> None:
+        if (error := done.exception()) is None:
+            copy.set_result(done.result())
+        else:
+            copy.set_exception(error)
+
+    source.add_done_callback(complete)
+    return copy
