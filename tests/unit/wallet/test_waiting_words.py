@@ -63,7 +63,10 @@ def test_the_list_says_that_a_score_is_why(
     )
     allowed = RuleFinding("R01", 1, "ALLOW", 5, 500, 495)
     outcome = SimpleNamespace(
-        receipt=Receipt2(2, b"", None, (), (), None, shown), findings=(allowed,)
+        receipt=Receipt2(2, b"", None, (), (), None, shown),
+        findings=(allowed,),
+        legs=(),
+        reference=SimpleNamespace(account=bytes(20)),
     )
     rest = {
         "payment": None,
