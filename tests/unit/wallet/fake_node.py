@@ -295,6 +295,7 @@ class FakeNode:
         app.router.add_get("/v1/absences/{account}/{id}", self._absence)
         app.router.add_get("/v1/transactions/{account}/{id}", self._missing)
         app.router.add_get("/v1/accounts/{account}", self._account)
+        app.router.add_get("/v1/accounts/{account}/limits", self._missing)  # as an earlier release
         if self.knows_id_lookups:
             app.router.add_post("/v1/accounts/{account}/ids", self._used_ids)
         app.router.add_get("/v1/banks/{bank}/keys", self._root_keys)
