@@ -108,7 +108,7 @@ const TABLE = [
   [232n, "QUEUES_NOT_ENABLED", true, "The network's protocol level does not support queued or timed payments yet."],
   [240n, "REVOKED", true, "The payer's bank removed the payment from its queue, or replaced the keys that signed it. No money moved."],
   [241n, "NOT_FUNDED", true, "The payment was still queued at its deadline. No money moved."],
-  [242n, "QUEUE_FULL", true, "The bank's queue for this asset is full (1,000 payments, from at most 4 accounts). Add funds or cancel queued payments, then pay again with a new id."],
+  [242n, "QUEUE_FULL", true, "The bank's queue is full (1,000 payments per asset from at most 4 accounts, or 4,000 in all assets). Add funds or cancel queued payments, then pay again with a new id."],
   [243n, "AFTER_CUSTOMER_CUTOFF", true, "The customer cut-off of the business day has passed. Pay again on the next business day."],
   [244n, "AFTER_INTERBANK_CUTOFF", true, "The interbank cut-off of the business day has passed. Pay again on the next business day."],
   [245n, "BUSINESS_DAY_CLOSED", true, "No business day is open for this asset. Pay again after the opening, or give an earliest time within a business day."],

@@ -489,6 +489,10 @@ class RejectReason(ReasonFields):
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}
 BY_CODE = {reason.code: reason for reason in RejectReason}
+_later = cache(RejectReason.placeholder)
+"""Returns the one placeholder for a reason number that this release does not know. The cache holds
+at most 65,336 entries.
+"""
 
 
 def reason_of(number: int) -> RejectReason | None:
@@ -498,12 +502,3 @@ def reason_of(number: int) -> RejectReason | None:
     A number reserved for later releases gives a placeholder whose code contains the number.
     """
     return BY_NUMBER.get(number) or (_later(number) if number >= FIRST_BY_NUMBER else None)
-
-
-@cache
-def _later(number: int) -> RejectReason:
-    """Create a placeholder `RejectReason` for a reason number that this release does not know.
-
-    `enum.Flag` creates unnamed members in the same way. The cache holds at most 65,336 entries.
-    """
-    return RejectReason.placeholder(number)

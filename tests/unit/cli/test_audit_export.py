@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 from tallystick.cli.audit import extra, query
 from tallystick.cli.audit.commands import audit_app
+from tallystick.common.install_hint import pip_install
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.prune.archive import Archive
@@ -99,4 +100,4 @@ def test_a_missing_extra_is_named(
 ) -> None:
     monkeypatch.setattr(extra, "find_spec", lambda _: None)
     code, output = audit(tmp_path, words)
-    assert (code, 'pip install "tallystick[audit]' in output) == (1, True)
+    assert (code, pip_install("audit") in output) == (1, True)
