@@ -64,7 +64,7 @@ def instruction_lines(document: Mapping[str, Any]) -> Iterator[str]:
         yield f"Authorized {amount} for capture by {document['capturer']}."
     if len(legs := document.get("legs", ())) > 1:
         yield from (f"leg {index}  {leg_text(leg)}" for index, leg in enumerate(legs))
-    if document.get("state") == "queued":
+    if document.get("state") == "queued" and "settle_by_ms" in document:
         if document.get("earliest_ms"):
             yield f"It cannot settle before {moment(document['earliest_ms'])}."
         yield f"No funds are reserved. It expires after {moment(document['settle_by_ms'])}."

@@ -291,7 +291,7 @@ def test_a_receipt_of_a_payment_that_waits_has_an_exit_code_of_its_own(desk: Des
     account, genesis = desk.network.accounts[1].hex(), str(desk.folder / "genesis.json")
     out = str(desk.folder / "interim.json")
     shown = desk.run("receipt", "show", account, "INV-1", "--out", out)
-    assert (shown.exit_code, "interim: INSUFFICIENT_FUNDS" in shown.stdout) == (3, True)
+    assert (shown.exit_code, "queued: INSUFFICIENT_FUNDS" in shown.stdout) == (3, True)
     done = desk.run("receipt", "verify", out, "--genesis", genesis)
     assert done.exit_code == 3
     assert "VERIFIED AS OF HEIGHT 1 ONLY, assurance BFT: queued" in done.stdout
