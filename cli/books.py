@@ -332,7 +332,7 @@ def init(
     the entry to add to network.json.
     """
     from tallystick.services.books.bootstrap import NAME, BooksPlan, create_books_folder
-    from tallystick.services.books.sharding.shard import configured_shard
+    from tallystick.services.books.shard import configured_shard
     from tallystick.wallet.transport.network_file import NetworkFile
 
     if network.is_dir():

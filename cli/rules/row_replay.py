@@ -21,7 +21,6 @@ from tallystick.services.books.queries.limit_replay import Replay, current_sets,
 from tallystick.services.books.queries.name_lookup import participant_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
-from tallystick.wallet.cli.change_replay import replay_fields, result_lines
 from tallystick.wallet.core.change_description import (
     GovernanceState,
     Names,
@@ -30,6 +29,7 @@ from tallystick.wallet.core.change_description import (
 )
 from tallystick.wallet.core.change_file import Entry
 from tallystick.wallet.core.control_builder import change_policy
+from tallystick.wallet.core.replay_report import replay_fields, result_lines
 from tallystick.wallet.core.rule_plan import RulePlanner
 from tallystick.wallet.core.tx_builder import Parts, Terms
 from tallystick.wallet.history import limit_replay as reported

@@ -40,7 +40,7 @@ from tallystick.services.books.certified_block import VerifiedRange, blocks_of
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.sharding.shard import adopt_shard
+from tallystick.services.books.shard import adopt_shard
 from vectors.examples import CREATED_MS, Network, example_genesis, witness_of
 
 BANKS, SHARDS, BLOCK_PAYMENTS = 16, 4, 500

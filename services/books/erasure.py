@@ -21,7 +21,7 @@ from tallystick.services.books.queries.index_scan import search, span_of
 from tallystick.services.books.queries.name_lookup import account_number
 from tallystick.services.books.queries.row_mapping import lines_of
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import foreign_bank
+from tallystick.services.books.shard_access import foreign_bank
 from tallystick.services.books.view_models import Balance, Line
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import ANYBODY

@@ -45,7 +45,7 @@ from tallystick.services.books.key_reconciliation import check_at_startup, prepa
 from tallystick.services.books.node_limits import UsageReader
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.sharding.shard import adopt_shard
+from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn, add_pages
 from tallystick.services.books.web.account_controls import USAGE

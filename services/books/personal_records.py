@@ -9,7 +9,7 @@ from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tu
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.projection.decoded_transactions import SEIZE
-from tallystick.services.books.sharding.shard import shard_of
+from tallystick.services.books.shard import shard_of
 from tallystick.services.books.store import notes, payment_references
 from tallystick.services.books.store.encryption import (
     REFERENCE,

@@ -150,9 +150,9 @@ def run_rebuild(config: BooksConfig, source: Path, progress: Callable[[int, int]
 
     `progress` is called with the height reached and the target height.
     """
+    from tallystick.services.books.shard import configured_shard
     from tallystick.services.books.sharding.node_history import open_history
     from tallystick.services.books.sharding.resharding import rebuild_as
-    from tallystick.services.books.sharding.shard import configured_shard
     from tallystick.wallet.transport.network_file import NetworkFile
 
     configure_logging(config.name, config.log_level)

@@ -19,7 +19,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.database import Database
-from tallystick.services.books.sharding.shard import Shard, shard_of
+from tallystick.services.books.shard import Shard, shard_of
 from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, tables_of
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.personal_data.vault import Vault

@@ -22,7 +22,7 @@ from tallystick.services.books.projection.table_generations import (
     create_generation,
     generation_state,
 )
-from tallystick.services.books.sharding.shard import SHARD_BANKS, Shard, record_shard, shard_of
+from tallystick.services.books.shard import SHARD_BANKS, Shard, record_shard, shard_of
 from tallystick.services.books.sql_views import make_views
 from tallystick.services.books.tables import FORMAT, GENERATIONS, tables_of
 

@@ -19,7 +19,7 @@ from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.queries.active_limits import limits_by_height
 from tallystick.services.books.queries.periods import height_in
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import is_foreign
+from tallystick.services.books.shard_access import is_foreign
 from tallystick.services.books.unknown_entries import is_known
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.fraud.feature_settings import FeatureSettings

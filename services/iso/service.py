@@ -38,8 +38,8 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.credentials import credentials_of
 from tallystick.services.books.database import Database, open_database, write_when_reachable
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import check_service_bank
-from tallystick.services.books.sharding.shard import adopt_shard
+from tallystick.services.books.shard import adopt_shard
+from tallystick.services.books.shard_access import check_service_bank
 from tallystick.services.books.time_zones import zone_of
 from tallystick.services.iso import store_ownership
 from tallystick.services.iso.account_reports import Reporter

@@ -32,7 +32,7 @@ from tallystick.services.books.queries.name_lookup import assets, parties
 from tallystick.services.books.queries.payment_refs import refunds_in, request_in
 from tallystick.services.books.queries.row_mapping import DETAILED
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sharding.access import check_service_bank
+from tallystick.services.books.shard_access import check_service_bank
 from tallystick.services.books.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,

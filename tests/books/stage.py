@@ -31,7 +31,7 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.sharding.shard import adopt_shard
+from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.tables import bind

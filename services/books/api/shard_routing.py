@@ -22,7 +22,7 @@ from tallystick.services.books.api.dependencies import BOOKS, viewer_in
 from tallystick.services.books.api.query_parameters import account_from, min_height, number_from
 from tallystick.services.books.cursor import Place, parse_place
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import foreign_bank, require_bank, require_viewer
+from tallystick.services.books.shard_access import foreign_bank, require_bank, require_viewer
 from tallystick.services.books.visibility import Viewer
 
 SAME_ON_EVERY_SHARD: Final = frozenset(

@@ -31,7 +31,7 @@ from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.read_batcher import ReadBatcher
 from tallystick.services.books.queries import asset_codes
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import require_viewer
+from tallystick.services.books.shard_access import require_viewer
 from tallystick.services.books.visibility import Viewer
 
 MARK_BYTES: Final = 8

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from sqlalchemy import Connection, and_, bindparam, insert, select, update
 
-from tallystick.services.books.sharding.shard import Shard
+from tallystick.services.books.shard import Shard
 from tallystick.services.books.tables import Tables
 
 QUARTER_MS: Final = 900_000

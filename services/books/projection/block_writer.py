@@ -27,9 +27,12 @@ from tallystick.services.books.projection.pending import write_pending
 from tallystick.services.books.projection.queues import write_queues
 from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.row_builder import build_row_batch
+from tallystick.services.books.projection.shard_selection import (
+    drop_foreign_rows,
+    select_transactions,
+)
 from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
 from tallystick.services.books.projection.writer_cache import WriterCache
-from tallystick.services.books.sharding.selection import drop_foreign_rows, select_transactions
 from tallystick.services.books.tables import CHUNK_ENTRIES, FORMAT, GENERATIONS, Tables, tables_of
 
 

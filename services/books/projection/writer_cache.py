@@ -10,7 +10,7 @@ from typing import Any, Final
 from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
 
 from tallystick.services.books.projection.bank_holdings import last_holdings
-from tallystick.services.books.sharding.shard import Shard, shard_of
+from tallystick.services.books.shard import Shard, shard_of
 from tallystick.services.books.tables import Tables
 
 CACHED_MAX: Final = 100_000

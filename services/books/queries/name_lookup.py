@@ -11,7 +11,7 @@ from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sharding.access import require_bank
+from tallystick.services.books.shard_access import require_bank
 from tallystick.services.books.view_models import AsOf, Asset, Party
 from tallystick.services.books.visibility import Viewer
 

@@ -46,7 +46,7 @@ from tallystick.services.books.queries.page_cache import (
 )
 from tallystick.services.books.queries.row_mapping import lines_of, payments_of
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sharding.access import foreign_bank, require_viewer
+from tallystick.services.books.shard_access import foreign_bank, require_viewer
 from tallystick.services.books.tables import id_end
 from tallystick.services.books.view_models import KnownPayment, Line, Page
 from tallystick.services.books.visibility import Viewer

@@ -1,1 +1,1 @@
-"""Sharded books: an instance that verifies whole blocks, but stores only some banks' data."""
+"""Changes the banks of a shard, and fetches the blocks that the change needs."""

@@ -27,8 +27,8 @@ from tallystick.services.books.block_store.stored_range import (
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import GenerationState, generation_state
+from tallystick.services.books.shard import Shard, covers, shard_of
 from tallystick.services.books.sharding.node_history import NodeHistory
-from tallystick.services.books.sharding.shard import Shard, covers, shard_of
 from tallystick.services.books.tables import EPOCHS, RECORDS
 
 BLOCKS_MAX: Final = 5_000

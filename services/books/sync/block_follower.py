@@ -37,7 +37,7 @@ from tallystick.services.books.projection.table_generations import (
 )
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.rebuild import rebuild_if_outdated
-from tallystick.services.books.sharding.shard import adopt_shard
+from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     open_alerts_of_kind,

@@ -18,7 +18,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.queries.account_history import balances
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.sharding.access import foreign_bank
+from tallystick.services.books.shard_access import foreign_bank
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     open_alerts_of_kind,

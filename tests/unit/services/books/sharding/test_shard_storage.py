@@ -24,9 +24,9 @@ from tallystick.services.books.personal_records import paid_to
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.sharding.node_history import NodeHistory
 from tallystick.services.books.sharding.resharding import rebuild_as
-from tallystick.services.books.sharding.shard import adopt_shard
 from tallystick.services.books.statement_proofs import prove
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier

@@ -11,7 +11,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.network_check import WrongShard
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sharding.shard import describe
+from tallystick.services.books.shard import describe
 from tallystick.services.books.visibility import Viewer
 
 
