@@ -49,7 +49,7 @@ def test_an_earlier_verifier_refuses_every_receipt_of_version_2_and_no_other(
         [python, "-P", "-c", SAYS], input=asked, capture_output=True, text=True, check=True
     )
     found = dict(zip([case["name"] for case in cases], told.stdout.split(), strict=True))
-    second = {name for name in found if name.startswith("version 2: ")}
+    second = {name for name in found if name.startswith(("version 2: ", "levels 4 to 6: "))}
     assert len(second) > 30
     assert {found[name] for name in second} == {"MALFORMED"}
     first = {case["name"]: expected(case) for case in cases if case["name"] not in second}

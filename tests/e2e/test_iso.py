@@ -232,11 +232,6 @@ def test_a_report_is_asked_for_and_answered(hub: LocalHub) -> None:
     wait_for(lambda: "<BkToCstmrAcctRpt>" in ask(hub, request), "the report comes")
 
 
-def test_a_stopped_hub_ends_in_order(hub: LocalHub) -> None:
-    assert hub.process is not None
-    assert hub.process.stop(SIGTERM, 20) == 0
-
-
 def screening(hub: LocalHub, *words: str) -> dict:
     command = tallystick("fraud", "screening", *words, "--bank", hub.bank, "--json")
     done = subprocess.run(command, cwd=hub.folder, capture_output=True, text=True, check=False)
@@ -277,3 +272,9 @@ def test_both_banks_find_a_listed_name_in_a_message(hubs: tuple[LocalHub, LocalH
         assert (
             "varnick" not in "".join(each.read_text() for each in hub.folder.glob("*.log")).lower()
         )
+
+
+def test_a_stopped_hub_ends_in_order(hub: LocalHub) -> None:
+    """This test must be the last in the module, because it leaves the shared gateway stopped."""
+    assert hub.process is not None
+    assert hub.process.stop(SIGTERM, 20) == 0
