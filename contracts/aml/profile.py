@@ -211,7 +211,7 @@ class Profile:
         if self._deferred_before is None:
             self._deferred_before = tally.stored(_DAY, self._around.time_ms)[0]
         total_minor = self._deferred_before + tally.amount_minor
-        # Drop an expired ring, or one authorization would leave a record for ever.
+        # Drop an expired ring, or one authorization would leave a record permanently.
         self.own.dirty |= not total_minor
         return total_minor
 
