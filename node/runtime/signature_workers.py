@@ -172,9 +172,10 @@ class PoolVerifiers:
 class OffloadingVerifiers:
     """Checks small jobs on the event loop thread, and passes the others to workers.
 
-    Worker processes need a second to start. Until they respond, all jobs are checked inline, so
-    that neither payments nor proposals wait for them. The same applies permanently if they cannot
-    start or one of them dies, which also happens when systemd stops the whole service.
+    Worker processes need a second to start, so the first job of any size starts them. Until they
+    respond, all jobs are checked inline, so that neither payments nor proposals wait for them. The
+    same applies permanently if they cannot start or one of them dies, which also happens when
+    systemd stops the whole service.
     """
 
     def __init__(self, checker: Checker, workers: PoolVerifiers) -> None:
@@ -189,14 +190,13 @@ class OffloadingVerifiers:
     async def check(
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
-        if len(bodies) >= HANDOFF_MIN:
-            self._starting = self._starting or asyncio.create_task(self._start())
-            if self.has_workers:
-                try:
-                    return await self._workers.check(bodies, ids)
-                except (OperationalError, BrokenProcessPool) as error:
-                    self.has_workers = False
-                    report_no_workers(error)
+        self._starting = self._starting or asyncio.create_task(self._start())
+        if self.has_workers and len(bodies) >= HANDOFF_MIN:
+            try:
+                return await self._workers.check(bodies, ids)
+            except (OperationalError, BrokenProcessPool) as error:
+                self.has_workers = False
+                report_no_workers(error)
         return await self._inline.check(bodies, ids)
 
     async def _start(self) -> None:

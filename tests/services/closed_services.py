@@ -126,7 +126,6 @@ try:
     pay = ("issue", bank["root_account"], "5.00", "USD", "--as", "central-bank")
     run("tallystick", *pay, "--network", "my-network")
     until("the observer does not follow a payment", "tallystick", "node", "status", "--config", ETC / "auditor/node.toml")  # fmt: skip
-    assert len(children("auditor")) >= 2, "its signatures are checked by processes of their own"
     ask = "curl -fsk https://127.0.0.1:7690/readyz"
     until("the books are not ready", "sh", "-c", ask)
     fraud()
@@ -134,6 +133,7 @@ try:
     assert "tallystick_fraud_models_fault 0.0" in run(
         "curl", "-fs", "http://127.0.0.1:7692/metrics"
     )
+    assert len(children("auditor")) >= 2, "the observer has no signature verifier processes"
     for name in ("auditor", "books", "books-web3", "fraud"):
         assert run("systemctl", "is-active", f"tallystick-{name}") == "active\n"
         status = Path(f"/proc/{Path(f'/run/systemctl/tallystick-{name}.pid').read_text()}/status")
