@@ -10,6 +10,7 @@ from msgspec.structs import replace as with_fields
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tests.sim.checkers import Violation
+from tests.sim.checkers.chain import IdUse
 from tests.sim.disk import SimStore
 from tests.sim.hosts import OBSERVER
 from tests.sim.plan import (
@@ -174,3 +175,19 @@ def test_a_ledger_that_forgot_an_id_is_seen_before_its_node_starts(joined: Play)
     link = schema.at_height(schema.LINK, 2)
     with pytest.raises(Violation, match=r"I2.*another block at 2"):
         world.chain.installed("other", Ledger(world.genesis, SimStore({**rows, link: bytes(32)})))
+
+
+def test_an_id_that_is_reused_later_still_belongs_to_its_first_use_in_an_older_ledger(
+    joined: Play, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, model = joined.world, joined.world.chain.model
+    (observer,) = world.by_node[OBSERVER]
+    rows = observer.disk.store.snapshot()
+    row = max(key for key in rows if key[:1] == schema.TAKEN)
+    ledger, (first,) = Ledger(world.genesis, SimStore(rows)), model.id_uses[row[1:]]
+    second = IdUse(bytes(32), ledger.height + 1, first.time_ms + model.reserved_ms + 1)
+    monkeypatch.setitem(model.id_uses, row[1:], [first, second])
+    world.chain.installed("behind", ledger)
+    without = {key: value for key, value in rows.items() if key != row}
+    with pytest.raises(Violation, match=r"I8.*forgot who took an id"):
+        world.chain.installed("forgetful", Ledger(world.genesis, SimStore(without)))

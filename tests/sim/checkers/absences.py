@@ -59,7 +59,7 @@ def _proven(
             return False
         # Another digest may have used the id. In that case this transaction was ordered for its
         # owner and rejected.
-        late = model.settled_ids.get(lost.account + lost.id, digest) != digest
+        late = lost.account + lost.id in model.id_uses
         hold(own or late, "I8", f"{name} says of a payment that nobody ordered that it was ordered")
         return False
     hold(not own, "I8", f"{name} proves the absence of a payment that was ordered")

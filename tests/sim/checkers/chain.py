@@ -11,7 +11,7 @@ I8).
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
@@ -36,6 +36,14 @@ class OnOutcome(Protocol):
     def __call__(self, height: int, transaction: Transaction, outcome: Outcome, /) -> None: ...
 
 
+class IdUse(NamedTuple):
+    """One use of an idempotency key."""
+
+    digest: bytes
+    height: int
+    time_ms: int
+
+
 @dataclass(slots=True)
 class Model:
     """A model of the balances, computed from the outcomes since genesis."""
@@ -44,10 +52,8 @@ class Model:
     issued: dict[str, int] = field(default_factory=dict)
     reserved_ms: int = 0
     """How long a used id stays reserved."""
-    settled_ids: dict[bytes, bytes] = field(default_factory=dict)
-    """Maps account ‖ id to the digest that last used it."""
-    settled_ms: dict[bytes, int] = field(default_factory=dict)
-    """Maps account ‖ id to the time at which it was last used."""
+    id_uses: dict[bytes, list[IdUse]] = field(default_factory=dict)
+    """Maps account ‖ id to its uses, oldest first. It can be reused once its reservation ends."""
     bodies: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """Maps each body id to its (height, index)."""
     places: dict[bytes, tuple[int, int]] = field(default_factory=dict)
@@ -78,10 +84,10 @@ class Model:
             hold(outcome.status == Status.REJECTED, "I8", f"{reason} did not reject, at {place}")
             self.refused[body] = transaction.valid_until_ms
             return
-        free = time_ms > self.settled_ms.get(key, -self.reserved_ms - 1) + self.reserved_ms
+        free = self.id_holder(key, outcome.height, time_ms) is None
         hold(free, "I8", f"an (account, id) was taken twice, at {place}")
         hold(outcome.digest not in self.places, "I8", f"a digest was consumed twice, at {place}")
-        self.settled_ids[key], self.settled_ms[key] = outcome.digest, time_ms
+        self.id_uses.setdefault(key, []).append(IdUse(outcome.digest, outcome.height, time_ms))
         self.places[outcome.digest] = place
         in_use = time_ms <= self.pending_ids.get(key, -1)
         hold(not in_use, "I8", f"the id of a pending instruction was used again, at {place}")
@@ -98,6 +104,11 @@ class Model:
             else:
                 for each in movements_of(transaction):
                     self._add(each.debtor, each.asset, -each.amount_minor)
+
+    def id_holder(self, key: bytes, height: int, time_ms: int) -> bytes | None:
+        """Return the digest for which account ‖ id is reserved at this height and block time."""
+        uses = [use for use in self.id_uses.get(key, ()) if use.height <= height]
+        return uses[-1].digest if uses and time_ms <= uses[-1].time_ms + self.reserved_ms else None
 
     def end(self, outcome: Outcome, time_ms: int) -> Payment | Instruction:
         """Apply the final outcome of a pending payment: pay or return its reserved funds."""
@@ -235,12 +246,13 @@ class Chain:
         for at in range(ledger.first, height + 1):
             link = store.get(schema.at_height(schema.LINK, at))
             hold(link == self.links[at], "I2", f"{name} was given another block at {at}")
-        for key, digest in self.model.settled_ids.items():
-            reserved = self.model.settled_ms[key] + self.model.reserved_ms >= ledger.time_ms
-            below = self.model.places[digest][0] <= height
-            if reserved:  # otherwise the id may have been forgotten or reused
-                taken = ledger.state.ids.taken_by(key)
-                hold(taken == (digest if below else None), "I8", f"{name} forgot who took an id, or invented it: {taken!r}")  # fmt: skip
+        for key, uses in self.model.id_uses.items():
+            # The ledger may be behind the model, and may still store a use that has expired.
+            taken = ledger.state.ids.taken_by(key, ledger.time_ms - self.model.reserved_ms)
+            holder = self.model.id_holder(key, height, ledger.time_ms)
+            hold(taken == holder, "I8", f"{name} forgot who took an id, or invented it: {taken!r}")
+            known = [None, *(use.digest for use in uses if use.height <= height)]
+            hold(ledger.state.ids.taken_by(key) in known, "I8", f"{name} invented a use of an id")
         for body, until_ms in self.model.refused.items():
             below = self.model.bodies[body][0] <= height and until_ms >= ledger.time_ms
             hold(ledger.state.was_rejected_without_id(body) == below, "I8", f"{name} forgot what it may not order again, or invented it")  # fmt: skip
