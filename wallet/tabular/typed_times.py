@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.date_parser import with_year_first
 
-_MONTHS: Final = (
+MONTHS: Final = (
     "jan",
     "feb",
     "mar",
@@ -27,7 +27,7 @@ _MONTHS: Final = (
     "nov",
     "dec",
 )
-_MONTH: Final = rf"(?:{'|'.join(_MONTHS)})[a-z]*\.?"
+_MONTH: Final = rf"(?:{'|'.join(MONTHS)})[a-z]*\.?"
 _DAY: Final = r"\d{1,2}(?:st|nd|rd|th|\.)?"
 
 DATE: Final = re.compile(
@@ -61,8 +61,8 @@ def date_in(text: str) -> date:
     numbers = re.findall(r"\d+", found[0])
     if all(len(each) < 4 for each in numbers):
         raise _refused(f"{text!r} has a short year: write the date like 2027-03-31")
-    if month := re.search("|".join(_MONTHS), found[0]):
-        iso = f"{numbers[1]}-{_MONTHS.index(month[0]) + 1:02}-{int(numbers[0]):02}"
+    if month := re.search("|".join(MONTHS), found[0]):
+        iso = f"{numbers[1]}-{MONTHS.index(month[0]) + 1:02}-{int(numbers[0]):02}"
     else:
         iso = with_year_first("/".join(numbers) if len(numbers[0]) == 4 else found[0])
     try:

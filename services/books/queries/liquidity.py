@@ -80,11 +80,6 @@ class AccountLiquidity:
     needs: QueueNeeds | None
     """None for a date other than the current one."""
 
-    @property
-    def usage_max_minor(self) -> int:
-        """The most by which the balance fell below the opening balance."""
-        return self.totals.opening_minor - self.totals.lowest_minor
-
 
 @dataclass(frozen=True, slots=True)
 class BankLiquidity:

@@ -12,7 +12,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 import msgspec
-from sqlalchemy import Connection, Row, inspect, select
+from sqlalchemy import Connection, Row, select
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.network.wire.errors import present
@@ -76,11 +76,6 @@ class NewAlert:
 
 
 _DETAILS: Final = msgspec.json.Decoder(AlertDetails)
-
-
-def has_alert_table(connection: Connection) -> bool:
-    """Return whether the alert table exists. The books service creates it when it starts."""
-    return inspect(connection).has_table(ALERTS.name)
 
 
 def raise_alerts(

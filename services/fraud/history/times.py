@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, Literal
 
 from tallystick.wallet.tabular.date_parser import moment_ms
+from tallystick.wallet.tabular.typed_times import MONTHS
 
 DateOrder = Literal["", "dmy", "mdy"]
 
@@ -21,20 +22,6 @@ _CLOCK: Final = re.compile(
     r"(\d{1,2})(:\d\d(?::\d\d(?:[.,]\d+)?)?) ?([AP]M)? ?(Z|UTC|GMT)? ?([+-]\d\d(?::?\d\d)?)?"
 )
 _NUMBER: Final = re.compile(r"\d+([.,]\d+)?")
-_MONTHS: Final = (
-    "jan",
-    "feb",
-    "mar",
-    "apr",
-    "may",
-    "jun",
-    "jul",
-    "aug",
-    "sep",
-    "oct",
-    "nov",
-    "dec",
-)
 _SPREADSHEET_EPOCH: Final = datetime(1899, 12, 30)  # noqa: DTZ001  # serial dates are local
 _SERIAL_DAYS: Final = range(29_221, 73_051)
 """Spreadsheet serial dates from 1980 to 2099."""
@@ -118,8 +105,8 @@ class TimeParser:
             month, day, year, rest = found.groups()
         else:
             return text
-        if month[:3].lower() in _MONTHS:
-            month = str(_MONTHS.index(month[:3].lower()) + 1)
+        if month[:3].lower() in MONTHS:
+            month = str(MONTHS.index(month[:3].lower()) + 1)
         date = f"{year if len(year) == 4 else '20' + year}-{month:0>2}-{day:0>2}"
         if not (rest := rest.upper().lstrip(" ,T:")):
             return date
