@@ -4,14 +4,17 @@ The protocol level, the accounts and the limit rows are written directly into th
 The transactions carry their account's key but no valid signature, which execution never checks.
 """
 
+import gc
+import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Any, Final
 
+from benches.payment_kinds import PAYMENTS, InMemoryState
 from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
@@ -27,15 +30,17 @@ from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
-from tallystick.network.wire.transactions.codec import body_id, encode
+from tallystick.network.wire.transactions.codec import body_id, body_ids, encode
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import scratch_in
 from vectors.examples import CREATED_MS, Network, witness_of
 
 HOUR_MS: Final = 3_600_000
+WARM_UP_ROUNDS: Final = 3
 NETWORK: Final = Network()
 SIX_ROWS: Final = tuple(
     LimitRow(measure, int(period), False, 10**12, 3)
@@ -129,7 +134,7 @@ class BenchLedger:
             bodies = []
             for at in range(first, min(count, first + 500)):
                 payer, payee = names[at % len(names)], names[(at + 1) % len(names)]
-                own = {"legs": (Leg(payer, payee, "USD", 1),), "capturer": payee}  # type: ignore[arg-type]  # ids
+                own = {"legs": (Leg(payer, payee, "USD", 1),), "capturer": payee}  # type: ignore[arg-type]  # the ids are plain bytes
                 bodies.append(
                     body_of(
                         Instruction,
@@ -152,6 +157,39 @@ class BenchLedger:
         account = present(self.ledger.account(name), "no such account")
         controls = self.ledger.state.record(controls_key(name, account.seed))
         return len(account.encode()) + len(controls or b"")
+
+
+def measure_rounds(
+    benches: dict[str, BenchLedger],
+    rounds: int,
+    block_of: Callable[[Random, int], tuple[list[CheckedBody], int]],
+) -> tuple[dict[str, list[float]], float]:
+    """Return each case's ledger cost per round, and the cost of admission, in µs per payment.
+
+    `block_of` returns a round's `PAYMENTS` transactions and its block time. Every case gets that
+    block, in a random order of cases.
+    """
+    draw, checker = Random(1), BodyChecker(NETWORK.genesis)
+    signed = InMemoryState(3).payments(Transfer)[:250]
+    costs: dict[str, list[float]] = {name: [] for name in benches}
+    admitted = []
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    for at in range(WARM_UP_ROUNDS + rounds):
+        bodies, now_ms = block_of(draw, at)
+        for name in draw.sample(list(benches), len(benches)):
+            took_s, result = benches[name].append(bodies, now_ms)
+            if any(result.reasons):
+                raise SystemExit(f"{name}: some payments did not settle")
+            costs[name].append(took_s * 1e6 / PAYMENTS)
+        began_s = time.thread_time()
+        checker.check_all(signed, body_ids(signed))
+        admitted.append((time.thread_time() - began_s) * 1e6 / len(signed))
+        gc.collect()
+    gc.enable()
+    measured = {name: each[WARM_UP_ROUNDS:] for name, each in costs.items()}
+    return measured, statistics.median(admitted)
 
 
 def state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:

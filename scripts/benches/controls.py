@@ -7,10 +7,8 @@ signature check, is the same for every case. Consensus, HTTP and compaction are 
 """
 
 import argparse
-import gc
 import statistics
 import tempfile
-import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
@@ -21,17 +19,15 @@ from benches.controlled_ledger import (
     SIX_ROWS,
     BenchLedger,
     describe_growth,
+    measure_rounds,
     state_growth,
     transfers,
 )
-from benches.payment_kinds import PAYMENTS, InMemoryState
+from benches.payment_kinds import PAYMENTS
 from tallystick.network.proofs.pending_records import DUE_MARK_KEY
-from tallystick.network.wire.transactions import Transfer
-from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.events import CheckedBody
 from vectors.examples import CREATED_MS
 
-WARM_UP_ROUNDS = 3
 OPEN = "level 5, open authorizations"
 CASES = {
     "level 3": (3, (), None),
@@ -46,29 +42,12 @@ CASES = {
 
 def measure(benches: dict[str, BenchLedger], rounds: int) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
-    draw, checker = Random(1), BodyChecker(NETWORK.genesis)
-    signed = InMemoryState(3).payments(Transfer)[:250]
-    costs: dict[str, list[float]] = {name: [] for name in benches}
-    admitted = []
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    for at in range(WARM_UP_ROUNDS + rounds):
+
+    def block_of(draw: Random, at: int) -> tuple[list[CheckedBody], int]:
         now_ms = CREATED_MS + 1_000 + 10 * at
-        bodies = transfers(draw, benches[OPEN].names, PAYMENTS, now_ms)
-        for name in draw.sample(list(benches), len(benches)):
-            took_s, result = benches[name].append(bodies, now_ms)
-            if any(result.reasons):
-                raise SystemExit(f"{name}: some payments did not settle")
-            costs[name].append(took_s * 1e6 / PAYMENTS)
-        began_s = time.thread_time()
-        checker.check_all(signed, body_ids(signed))
-        admitted.append((time.thread_time() - began_s) * 1e6 / len(signed))
-        gc.collect()
-    gc.enable()
-    return {name: each[WARM_UP_ROUNDS:] for name, each in costs.items()}, statistics.median(
-        admitted
-    )
+        return transfers(draw, benches[OPEN].names, PAYMENTS, now_ms), now_ms
+
+    return measure_rounds(benches, rounds, block_of)
 
 
 def report(costs: dict[str, list[float]], admission_us: float) -> None:

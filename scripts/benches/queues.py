@@ -6,10 +6,8 @@ Passes run in some blocks only, so the ratios compare total CPU time and not med
 """
 
 import argparse
-import gc
 import statistics
 import tempfile
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -18,19 +16,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from benches.controlled_ledger import HOUR_MS, NETWORK, BenchLedger, body_of, transfers
-from benches.payment_kinds import PAYMENTS, InMemoryState
+from benches.controlled_ledger import (
+    HOUR_MS,
+    NETWORK,
+    BenchLedger,
+    body_of,
+    measure_rounds,
+    transfers,
+)
+from benches.payment_kinds import PAYMENTS
 from tallystick.contracts import Account, BlockResult
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import present
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
-from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.events import CheckedBody
 from vectors.examples import CREATED_MS
 
-WARM_UP_ROUNDS: Final = 3
 ACCOUNTS: Final = 200
 FIRST_BANK: Final = 100
 BASELINE: Final = "level 5"
@@ -63,7 +66,7 @@ def fill(bench: BenchLedger, roots: list[bytes], amount: Callable[[Random], int]
     terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
     for at, root in [*enumerate(roots)] * 2:
         payees = [*roots[at + 1 :], bench.names[0]]
-        legs = [Leg(root, draw.choice(payees), "USD", amount(draw)) for _ in range(half)]  # type: ignore[arg-type]  # ids
+        legs = [Leg(root, draw.choice(payees), "USD", amount(draw)) for _ in range(half)]  # type: ignore[arg-type]  # the ids are plain bytes
         bodies = [body_of(Instruction, root, draw.randbytes(32), now_ms, legs=(leg,), **terms) for leg in legs]  # fmt: skip
         outcomes = bench.append(bodies, now_ms)[1].outcomes
         if any(OUTCOME.decode_own(each).status != Status.QUEUED for each in outcomes):
@@ -74,31 +77,17 @@ def measure(
     benches: dict[str, BenchLedger], roots: list[bytes], rounds: int, block_ms: int
 ) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
-    draw, checker, names = Random(1), BodyChecker(NETWORK.genesis), benches[BASELINE].names
-    signed = InMemoryState(3).payments(Transfer)[:250]
-    costs: dict[str, list[float]] = {name: [] for name in benches}
-    admitted = []
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    for at in range(WARM_UP_ROUNDS + rounds):
+    names = benches[BASELINE].names
+
+    def block_of(draw: Random, at: int) -> tuple[list[CheckedBody], int]:
         now_ms, cent = CREATED_MS + 2_000 + block_ms * at, {"asset": "USD", "amount_minor": 1}
         bodies = transfers(draw, names, PAYMENTS - len(roots), now_ms) + [
             body_of(Transfer, names[0], draw.randbytes(32), now_ms, creditor=root, **cent)
             for root in roots
         ]
-        for name in draw.sample(list(benches), len(benches)):
-            took_s, result = benches[name].append(bodies, now_ms)
-            if any(result.reasons):
-                raise SystemExit(f"{name}: some payments did not settle")
-            costs[name].append(took_s * 1e6 / PAYMENTS)
-        began_s = time.thread_time()
-        checker.check_all(signed, body_ids(signed))
-        admitted.append((time.thread_time() - began_s) * 1e6 / len(signed))
-        gc.collect()
-    gc.enable()
-    measured = {name: each[WARM_UP_ROUNDS:] for name, each in costs.items()}
-    return measured, statistics.median(admitted)
+        return bodies, now_ms
+
+    return measure_rounds(benches, rounds, block_of)
 
 
 def report(

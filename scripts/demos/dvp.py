@@ -13,13 +13,12 @@ from decimal import Decimal
 from typing import Any
 
 from demos.display import DemoConsole
-from demos.network import DemoSetup, Terminal, run_demo
+from demos.network import DemoSetup, Terminal, root_wallet, run_demo
 from localnet.network import BOOKS, LocalNetwork
 from tallystick import (
     Deal,
     Expired,
     Interim,
-    LocalSigner,
     Outcome,
     Settled,
     Wallet,
@@ -69,7 +68,9 @@ class DvpDemo:
     async def run(self) -> bool:
         async with AsyncExitStack() as stack:
             for name in PARTIES:
-                self.wallets[name] = await stack.enter_async_context(self.wallet(name))
+                self.wallets[name] = await stack.enter_async_context(
+                    root_wallet(self.network, name)
+                )
             for step in (self.issue, self.trade, self.expire, self.repo):
                 if not await step():
                     return False
@@ -173,12 +174,6 @@ class DvpDemo:
         )
 
     # -- helpers --
-
-    def wallet(self, name: str) -> Wallet:
-        folder = self.network.folder / "wallets"
-        password = (folder / f"{name}.password").read_text()
-        signer = LocalSigner.from_keystore(folder / f"{name}.keystore.json", password)
-        return Wallet(self.network.folder, signer, token=self.network.token(name))
 
     def deal(
         self,

@@ -20,6 +20,7 @@ from typing import Any
 
 from demos.display import DemoConsole
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, stop_left_over, tallystick
+from tallystick import LocalSigner, Wallet
 from tallystick.contracts.protocol_levels import NEWEST
 
 ROLE_LABELS = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
@@ -199,3 +200,11 @@ def print_next_steps(stage: DemoConsole, network: LocalNetwork) -> None:
 
 def money(amount_minor: int) -> str:
     return f"{amount_minor // 100:,}.{amount_minor % 100:02}"
+
+
+def root_wallet(network: LocalNetwork, name: str) -> Wallet:
+    """Return an unopened wallet for a participant's root account."""
+    folder = network.folder / "wallets"
+    password = (folder / f"{name}.password").read_text()
+    signer = LocalSigner.from_keystore(folder / f"{name}.keystore.json", password)
+    return Wallet(network.folder, signer, token=network.token(name))

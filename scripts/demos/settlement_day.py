@@ -15,9 +15,9 @@ from random import Random
 from typing import Any
 
 from demos.display import DemoConsole
-from demos.network import DemoSetup, run_demo
+from demos.network import DemoSetup, root_wallet, run_demo
 from localnet.network import BOOKS, LocalNetwork
-from tallystick import BusinessDay, Interim, LocalSigner, Outcome, Settled, Wallet
+from tallystick import BusinessDay, Interim, Outcome, Settled, Wallet
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.transactions.queues import date_number
 
@@ -69,7 +69,9 @@ class SettlementDay:
     async def run(self) -> bool:
         async with AsyncExitStack() as stack:
             for name in (CENTRAL_BANK, *BANKS):
-                self.wallets[name] = await stack.enter_async_context(self.wallet(name))
+                self.wallets[name] = await stack.enter_async_context(
+                    root_wallet(self.network, name)
+                )
             for step in (self.open, self.gridlock, self.trade, self.close, self.reconcile):
                 if not await step():
                     return False
@@ -184,12 +186,6 @@ class SettlementDay:
             f"business day {self.date}: the customer cut-off is now, and the interbank cut-off is "
             f"in {left_ms / 1_000:.0f} seconds",
         )
-
-    def wallet(self, name: str) -> Wallet:
-        folder = self.network.folder / "wallets"
-        password = (folder / f"{name}.password").read_text()
-        signer = LocalSigner.from_keystore(folder / f"{name}.keystore.json", password)
-        return Wallet(self.network.folder, signer, token=self.network.token(name))
 
     async def send(
         self, payer: str, payee: str, amount: int, for_customer: bool = False
