@@ -3,6 +3,7 @@ names.
 """
 
 import gc
+import io
 import logging
 import os
 import sys
@@ -110,6 +111,22 @@ def quiet_logs() -> None:
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.ReturnLoggerFactory(),
     )
+
+
+@pytest.fixture
+def log_output() -> Iterator[io.StringIO]:
+    """Configure logging as the node `bank-a` does, and capture its output."""
+    from tallystick.server.process.log_setup import configure_logging
+
+    root = logging.getLogger()
+    kept = root.handlers[:], root.level
+    stream = io.StringIO()
+    configure_logging("bank-a", "info", stream)
+    yield stream
+    root.handlers[:], root.level = kept
+    logging.captureWarnings(False)
+    structlog.reset_defaults()
+    structlog.contextvars.clear_contextvars()
 
 
 def _shape(app: typer.Typer) -> tuple[Any, ...]:

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import structlog
 
-from tallystick.server.process.log_setup import configure_logging
 from tests.security.stage import OTHER, OWN, Stage, transfer_of
 
 
@@ -19,20 +18,6 @@ from tests.security.stage import OTHER, OWN, Stage, transfer_of
 def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     with Stage(tmp_path_factory.mktemp("stage")) as stage:
         yield stage
-
-
-@pytest.fixture
-def log() -> Iterator[io.StringIO]:
-    """The node's captured log output."""
-    root = logging.getLogger()
-    kept = root.handlers[:], root.level
-    stream = io.StringIO()
-    configure_logging("bank-a", "info", stream)
-    yield stream
-    root.handlers[:], root.level = kept
-    logging.captureWarnings(False)
-    structlog.reset_defaults()
-    structlog.contextvars.clear_contextvars()
 
 
 def submit(stage: Stage, request_id: str, *raws: bytes, token: str = "") -> None:
@@ -43,54 +28,58 @@ def submit(stage: Stage, request_id: str, *raws: bytes, token: str = "") -> None
     )
 
 
-def told(log: io.StringIO, request_id: str) -> list[dict[str, Any]]:
+def lines_of(log_output: io.StringIO, request_id: str) -> list[dict[str, Any]]:
     """Parse each log line as JSON and return those with this request id."""
-    lines = [json.loads(line) for line in log.getvalue().splitlines()]
+    lines = [json.loads(line) for line in log_output.getvalue().splitlines()]
     return [line for line in lines if line.get("request_id") == request_id]
 
 
 @pytest.mark.control("PCI 10.2.2", "the log records each payment's sender, time and outcome")
-def test_a_settled_payment_is_found_with_its_block(stage: Stage, log: io.StringIO) -> None:
+def test_a_settled_payment_is_found_with_its_block(stage: Stage, log_output: io.StringIO) -> None:
     submit(stage, "order-1", stage.settled)
-    (line,) = told(log, "order-1")
+    (line,) = lines_of(log_output, "order-1")
     assert (line["event"], line["outcome"], line["height"]) == ("submitted", "settled", 1)
     assert (line["account"], line["principal"]) == (OWN.hex(), "token:tester")
     assert {"timestamp", "level", "id"} <= line.keys()
 
 
 @pytest.mark.control("PCI 10.2.2", "the log records the reason for each refused payment")
-def test_a_refused_payment_is_found_with_the_reason(stage: Stage, log: io.StringIO) -> None:
+def test_a_refused_payment_is_found_with_the_reason(stage: Stage, log_output: io.StringIO) -> None:
     submit(stage, "order-2", transfer_of(OTHER, OWN, 7))
-    (line,) = told(log, "order-2")
+    (line,) = lines_of(log_output, "order-2")
     assert (line["state"], line["reason"]) == ("refused", "FOREIGN_ACCOUNT")
 
 
-def test_a_request_that_cannot_be_read_is_found(stage: Stage, log: io.StringIO) -> None:
+def test_a_request_that_cannot_be_read_is_found(stage: Stage, log_output: io.StringIO) -> None:
     headers = {"Content-Type": "application/json", "X-Request-Id": "order-3"}
     token = stage.issuer.token("submit", 2)
     stage.edge.call("POST", "/v1/transactions", b'{"transactions": 4}', token, headers)
-    (line,) = told(log, "order-3")
+    (line,) = lines_of(log_output, "order-3")
     assert (line["event"], line["reason"]) == ("submission refused", "BAD_REQUEST")
 
 
-def test_of_many_payments_the_log_says_how_many_got_how_far(stage: Stage, log: io.StringIO) -> None:
+def test_of_many_payments_the_log_says_how_many_got_how_far(
+    stage: Stage, log_output: io.StringIO
+) -> None:
     submit(stage, "file-1", stage.settled, transfer_of(OWN, OTHER, 8), transfer_of(OTHER, OWN, 9))
-    (line,) = told(log, "file-1")
+    (line,) = lines_of(log_output, "file-1")
     assert line["states"] == {"final": 1, "received": 1, "refused": 1}
     assert (line["reasons"], line["heights"]) == ({"FOREIGN_ACCOUNT": 1}, [1])
 
 
 @pytest.mark.control("PCI 6.2.4", "user input cannot forge a log line")
-def test_a_name_with_a_line_of_its_own_in_it_forges_none(stage: Stage, log: io.StringIO) -> None:
+def test_a_name_with_a_line_of_its_own_in_it_forges_none(
+    stage: Stage, log_output: io.StringIO
+) -> None:
     forged = 'x\n{"event": "submitted", "request_id": "order-5"}'
     submit(stage, "order-4", stage.settled, token=stage.issuer.token("submit", 2, sub=forged))
-    assert told(log, "order-5") == []
-    (line,) = told(log, "order-4")
+    assert lines_of(log_output, "order-5") == []
+    (line,) = lines_of(log_output, "order-4")
     assert line["principal"] == f"token:{forged}"
 
 
-def test_lines_of_libraries_have_the_id_and_the_node_as_well(log: io.StringIO) -> None:
+def test_lines_of_libraries_have_the_id_and_the_node_as_well(log_output: io.StringIO) -> None:
     with structlog.contextvars.bound_contextvars(request_id="order-6"):
         logging.getLogger("aiohttp").error("two\nlines")
-    (line,) = told(log, "order-6")
+    (line,) = lines_of(log_output, "order-6")
     assert (line["event"], line["node"], line["level"]) == ("two\nlines", "bank-a", "error")
