@@ -209,9 +209,9 @@ class Changing:
     def _goes(self, wish: Wish, leaving: int) -> None:
         """Handle the choice of `leaving` as the validator to remove."""
         if leaving in self._leaders():
-            self._count("leader put out")
+            self._count("leader removed")
         if leaving in self.plan.hostile:
-            self._count("hostile put out")
+            self._count("hostile validator removed")
         host = self.world.host(f"node-{leaving}")
         epochs = self.world.epochs
         arbitrary = len(epochs.members.keys() & self.plan.hostile.keys())
@@ -318,7 +318,7 @@ class Changing:
             )  # fmt: skip
             signature = self.world.keys.sign(ghost, signed)
             false = Vote(vote.phase, vote.epoch, vote.view, vote.height, vote.link, vote.parent_link, signature)  # fmt: skip
-            self._count("votes of who was put out")
+            self._count("votes from a removed validator")
             self.world.haunt(NodeId(ghost), pack(Channel.CONSENSUS, PBFT_MESSAGE.encode(false)))
 
     def _count(self, what: str) -> None:

@@ -98,7 +98,7 @@ def test_old_seeds_change_no_members(engine: Engine) -> None:
 
 def test_the_leader_is_put_out_and_who_takes_its_place_has_lost_its_disk(swapped: Play) -> None:
     struck = swapped.nemesis.struck
-    assert struck["change: leader put out"] == struck["change: settled"] == 1
+    assert struck["change: leader removed"] == struck["change: settled"] == 1
     assert struck["change: newcomer wiped"] == 1
     (change,) = swapped.plan.changes
     epochs = swapped.world.epochs
@@ -124,7 +124,7 @@ def test_a_lost_machine_is_replaced_by_a_spare_that_begins_with_an_empty_disk(
 def test_a_hostile_member_that_was_put_out_votes_in_vain() -> None:
     plan = plan_with("pbft", "swap", leaver="hostile", newcomer="follows")
     play = played(replace(plan, hostile={1: "selective"}))
-    assert play.nemesis.struck["change: votes of who was put out"] > 10
+    assert play.nemesis.struck["change: votes from a removed validator"] > 10
     assert 1 not in play.world.epochs.ids(1)
 
 
