@@ -52,7 +52,7 @@ class AuthorizationsMixin(InstructionsMixin):
         *,
         until: datetime | timedelta = AUTHORIZATION_LIFETIME,
         capturer: AccountId | str | None = None,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Reserve funds for a payee, who can then capture all or part of them. Requires protocol
@@ -103,7 +103,7 @@ class AuthorizationsMixin(InstructionsMixin):
         authorization: Authorized,
         amount: str | Decimal | None = None,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Take all or part of an authorized amount. The rest returns to the payer.
@@ -151,7 +151,7 @@ class AuthorizationsMixin(InstructionsMixin):
         self,
         authorization: Authorized,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """End an authorization without taking anything. The reserved funds return to the payer.

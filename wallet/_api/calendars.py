@@ -45,7 +45,7 @@ class CalendarsMixin(InstructionsMixin):
         asset: str,
         days: Sequence[BusinessDay],
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> SetCalendar:
         """Build a transaction that replaces the business days that have not opened yet, without
         signing or sending it.
@@ -101,7 +101,7 @@ class CalendarsMixin(InstructionsMixin):
         day: date | None = None,
         customers: bool = True,
         cosigner: AccountId | str | None = None,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> ExtendDay:
         """Build a transaction that postpones a day's cut-offs and close, without signing or sending
         it.

@@ -41,7 +41,7 @@ class ControlsMixin(ControlQueriesMixin):
         customer: bool = False,
         reference: Hash | None = None,
         order: Hash | None = None,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Restrict an account or its customer, effective from the next transaction.
@@ -94,7 +94,7 @@ class ControlsMixin(ControlQueriesMixin):
         customer: bool = False,
         reference: Hash | None = None,
         order: Hash | None = None,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Lift one restriction, or some of its flags. Other restrictions stay in force.
@@ -137,7 +137,7 @@ class ControlsMixin(ControlQueriesMixin):
         customer: Hash,
         accounts: Sequence[AccountId | str],
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Permanently assign accounts of the wallet's bank to one customer.
@@ -180,7 +180,7 @@ class ControlsMixin(ControlQueriesMixin):
         reference: Hash | None = None,
         order: Hash | None = None,
         cosigner: AccountId | str | None = None,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         valid_for_s: int | None = None,
     ) -> Seize:
         """Build a transaction that moves restricted money, without signing or sending it.
@@ -288,7 +288,7 @@ class ControlsMixin(ControlQueriesMixin):
         role: str,
         holder: AccountId | str | None,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Assign or vacate a role of the wallet's bank. The wallet must use the root account.

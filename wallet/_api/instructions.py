@@ -62,7 +62,7 @@ class InstructionsMixin(GovernanceMixin):
         split: Split,
         asset: str,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         review_until: datetime | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
@@ -99,7 +99,7 @@ class InstructionsMixin(GovernanceMixin):
         amount: str | Decimal,
         asset: str,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Destroy units that the wallet's account holds, which reduces the asset's supply. The

@@ -51,7 +51,7 @@ class QueuesMixin(CalendarsMixin):
         latest: datetime | timedelta | None = None,
         for_customer: bool = False,
         may_wait: bool = False,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         payload_root: bytes = ZERO,
         wait: Wait = "ordered",
         timeout_s: float | None = None,
@@ -147,7 +147,7 @@ class QueuesMixin(CalendarsMixin):
         self,
         payment: Queued,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Remove a payment from the queue. The payment ends as `Rejected` with the reason REVOKED.
@@ -181,7 +181,7 @@ class QueuesMixin(CalendarsMixin):
         payment: Queued,
         priority: PriorityName,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Move a queued payment behind the others of a new priority. Nothing changes if the payment
@@ -208,7 +208,7 @@ class QueuesMixin(CalendarsMixin):
         self,
         payment: Queued,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Move a queued payment ahead of the other payments of its priority.
@@ -232,7 +232,7 @@ class QueuesMixin(CalendarsMixin):
         self,
         payment: Queued,
         *,
-        id: PaymentId | str | None = None,  # noqa: A002
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
         """Move a queued payment behind the other payments of its priority.

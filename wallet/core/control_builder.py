@@ -50,7 +50,7 @@ def change_policy(
     *,
     for_bank: bool,
     account: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> ChangePolicy:
@@ -76,7 +76,7 @@ def link_customer(
     account: AccountId,
     customer: bytes,
     holders: Sequence[AccountId],
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> LinkCustomer:
@@ -104,7 +104,7 @@ def restrict(
     reference: bytes = ZERO,
     amount: Decimal | str | None = None,
     asset: str = "",
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Restrict:
@@ -130,7 +130,7 @@ def seize(
     by_authority: bool = False,
     reference: bytes = ZERO,
     cosigner: bytes = NO_ACCOUNT,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> Seize:

@@ -66,7 +66,7 @@ def instruction(
     legs: Sequence[Leg],
     *,
     account: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     valid_for_ms: int | None = None,
     settle_by_ms: int = 0,
@@ -110,7 +110,7 @@ def resolve(
     action: ResolveAction,
     *,
     account: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     amount_minor: int | None = None,
 ) -> Resolve:
@@ -144,7 +144,7 @@ def redeem(
     account: AccountId,
     amount: Decimal | str,
     asset: str,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
 ) -> Redeem:
     """Build an unsigned transaction in which an issuer destroys units that it holds."""

@@ -55,7 +55,7 @@ def manage_queue(
     action: QueueAction,
     *,
     account: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
     priority: Priority = Priority.NORMAL,
 ) -> ManageQueue:
@@ -73,7 +73,7 @@ def set_calendar(
     current: CalendarRecord,
     *,
     account: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
 ) -> SetCalendar:
     """Build an unsigned transaction that replaces the days of `current` that have not opened.
@@ -117,7 +117,7 @@ def extend_day(
     *,
     account: AccountId,
     cosigner: AccountId,
-    id: PaymentId,  # noqa: A002
+    id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
 ) -> ExtendDay:
     """Build an unsigned extension of `day`.

@@ -41,7 +41,7 @@ class Controlled(Waiting):
 
     def signed(self, bank: int, kind: type[Transaction], key: int, **fields: Any) -> bytes:
         common = self._common(bank) | {"valid_until_ms": self.now_ms + self.valid_for_ms}
-        return self.sign(kind(**(common | fields)), key)  # type: ignore[arg-type]
+        return self.sign(kind(**(common | fields)), key)  # type: ignore[arg-type]  # untyped fields
 
     def instruction(self, amount_minor: int = 100, **fields: Any) -> bytes:
         """Return an instruction in which the customer pays the shop, valid for a day."""
