@@ -47,7 +47,7 @@ class HistoryThenNode:
             height += len(run.blocks)
 
     def _fetch(self, node: NodeClient, first: int) -> BlockRun | None:
-        """Return the node's next range of blocks, or None if it has no more."""
+        """Return the node's next range of blocks, or None after its last block."""
         try:
             given = msgspec.msgpack.decode(_read(node, first), type=GivenRun)
             run = None if bytes(given.run) == _NIL else BLOCK_RUN.decode(bytes(given.run))

@@ -208,7 +208,7 @@ class _GrossRun(_Run):
 
 
 class _NettingRun(_Run):
-    """Banks send every payment at once, and the ledger queues and nets them.
+    """Banks send every payment immediately, and the ledger queues and nets them.
 
     A bank whose queue is full holds further payments back until there is room.
     """

@@ -1,4 +1,4 @@
-"""Decides whether a bank's payment is in time, and whether it settles at once or is queued.
+"""Decides whether a bank's payment meets its cut-off, and whether it settles or is queued.
 
 Only a bank's settlement accounts queue and are subject to cut-offs, and only for instructions that
 ask for it. Every other payment settles around the clock.

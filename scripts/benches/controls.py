@@ -65,7 +65,7 @@ def report(costs: dict[str, list[float]], admission_us: float) -> None:
 
 
 def expire(bench: BenchLedger, count: int) -> None:
-    """Let all open authorizations expire at once, and report the largest and slowest block."""
+    """Let all open authorizations expire together, and report the largest and slowest block."""
     now_ms, outcomes, took_s = CREATED_MS + 2 * HOUR_MS, [0], [0.0]
     while sum(outcomes) < count and bench.ledger.state.record(DUE_MARK_KEY) is not None:
         seconds, result = bench.append((), now_ms)

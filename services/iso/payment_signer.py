@@ -39,7 +39,7 @@ def longest_hold_ms(max_validity_ms: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class SigningTerms:
-    """How one payment will be signed. It is fixed before the payee's bank is told the deadline."""
+    """How one payment will be signed. It is fixed before the payee's bank gets the deadline."""
 
     now_ms: int
     valid_for_ms: int

@@ -166,7 +166,7 @@ class AuthorizationsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the void, which is a transaction of its own. `Settled` means that the
+            The outcome of the void, which is a separate transaction. `Settled` means that the
             authorization has ended. `Rejected` with ALREADY_CAPTURED means that it was paid.
 
         Raises:

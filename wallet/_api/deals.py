@@ -106,7 +106,7 @@ class DealsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            The outcome of the cancellation, which is a separate transaction. `Settled` means that
             your side was withdrawn. `Rejected` with NOT_PENDING means that it was no longer
             pending: check `deal_status`, because the deal may have settled.
 

@@ -66,7 +66,7 @@ class InstructionsMixin(GovernanceMixin):
         review_until: datetime | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Pay up to 16 accounts at once. All of them are paid, or none. Requires protocol level 5.
+        """Pay up to 16 accounts atomically: all are paid, or none. Requires protocol level 5.
 
         Each payee sees its share as an ordinary incoming payment. The receipt shows every share to
         every payee. The payer's limits apply to the total.

@@ -57,7 +57,7 @@ class QueuesMixin(CalendarsMixin):
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
     ) -> Outcome:
-        """Pay at once if possible, and otherwise place the payment in the bank's queue. Requires
+        """Pay immediately if possible, or else place the payment in the bank's queue. Requires
         protocol level 6.
 
         Only a bank's root account and its settlement account can queue. From any other account this
@@ -162,7 +162,7 @@ class QueuesMixin(CalendarsMixin):
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            The outcome of the cancellation, which is a separate transaction. `Settled` means that
             the payment was cancelled. `Rejected` with the reason NOT_PENDING means that it had
             already ended, or that this account may not cancel it.
 

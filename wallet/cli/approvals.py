@@ -115,7 +115,7 @@ def send_(file: File, reader: Reader, timeout: Timeout = TIMEOUT_S, json: Json =
 def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
     """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
 
-    The endorsement is a transaction of your own account. Another account must sign the file.
+    The endorsement is a transaction from your account. Another account must sign the file.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":

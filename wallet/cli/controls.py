@@ -189,7 +189,7 @@ def seize(
         str,
         typer.Option(
             metavar="ACCOUNT",
-            help="Account to credit. A bank must use an account of its own whose debits are "
+            help="Account to credit. A bank must use one of its own accounts whose debits are "
             "stopped.",
         ),
     ],

@@ -42,7 +42,7 @@ def split(
     *,
     sender: Sending,
 ) -> None:
-    """Pay several accounts at once. All of them are paid, or none.
+    """Pay several accounts in one transaction. All of them are paid, or none.
 
     The exit codes are the same as for `pay`.
 

@@ -46,7 +46,7 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
     ),
     4: (
         "limits per account or customer, over up to a month, that apply to every kind of payment",
-        "banks set stricter limits of their own, and restrict accounts and customers",
+        "banks set their own stricter limits, and restrict accounts and customers",
         "the freeze authority restricts accounts and seizes money under a legal order",
         "a network or bank can require a second person to endorse each change of limits",
         (

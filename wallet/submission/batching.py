@@ -1,6 +1,6 @@
 """Collects the items of concurrent calls into batches, so that one request can serve many calls.
 
-Each batch is sent by a task of its own, so cancelling one call does not affect the others. The
+Each batch is sent by a separate task, so cancelling one call does not affect the others. The
 caller supplies the request: see `merged_requests` for submissions and `used_ids` for id lookups.
 """
 

@@ -2,7 +2,7 @@
 
 A merged request replaces one attempt of `RetryingSubmission`, which keeps all retry decisions. It
 can only succeed or time out. After any other result, such as a refusal or HTTP 429, the transaction
-is sent to the same node in a request of its own. An error therefore always comes from a response
+is sent to the same node in a separate request. An error therefore always comes from a response
 about that transaction alone, with the node's full explanation.
 """
 

@@ -107,7 +107,7 @@ class ResolveAction(IntEnum):
 
 
 class Resolve(Envelope, frozen=True, tag=19):
-    """A transaction that ends a pending instruction, which gets an outcome of its own."""
+    """A transaction that ends a pending instruction, which gets a separate outcome."""
 
     payer: Bytes20
     payment_id: Bytes32

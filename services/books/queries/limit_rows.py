@@ -75,7 +75,7 @@ def limit_sets_in_force(
 ) -> Page[KnownLimitSet]:
     """Return one page of the limit sets in force that have rows, most recently changed first.
 
-    A customer gets all sets at once, in an order that does not depend on their changes.
+    A customer gets all sets in one page, in an order that does not depend on their changes.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.

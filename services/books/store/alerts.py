@@ -64,7 +64,7 @@ class NewAlert:
     raised_ms: int
     """The payment's block time, or the time of the screening."""
     account: bytes | None = None
-    """The account of the bank's own customer. An alert without one gets a case of its own."""
+    """The account of the bank's own customer. An alert without one gets a separate case."""
     side: AlertSide | None = None
     position: int | None = None
     """The payment's ledger position, if it has been ordered."""

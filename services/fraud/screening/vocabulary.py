@@ -41,7 +41,7 @@ BUSINESS_WORDS: Final = _words("""
     bank capital commercial enterprise enterprises general global group holding holdings industrial
     industries international investment investments national services trade trading
 """)
-"""Words that so many organizations use that sharing them is little evidence."""
+"""Words that are common in the names of organizations, and so are weak evidence of a match."""
 
 NUMBERS: Final = _table("""
     one=1 two=2 three=3 four=4 five=5 six=6 seven=7 eight=8 nine=9 ten=10 eleven=11 twelve=12
