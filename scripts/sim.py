@@ -6,7 +6,7 @@ For each failing seed, it prints the violated invariant, the command that replay
 smallest plan found that violates the same invariant. The exit code is 1 if any seed failed.
 
 `--json FILE` and `--summary FILE.md` write a report with the seeds, events, virtual hours, faults,
-failures, commit and date.
+transaction outcomes, failures, commit and date.
 """
 
 import argparse
@@ -19,10 +19,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.sim.campaign import Campaign, play, smallest
-from tests.sim.plan import QUEUEING_FROM, plan_of
+from tests.sim.plan import BUSY_FROM, plan_of
 from tests.sim.shrink import replay_command
 
-CAMPAIGN_FROM = QUEUEING_FROM + 1_000
+CAMPAIGN_FROM = BUSY_FROM + 1_000
 """The first seed of a campaign. Seeds from here on differ from those of the tests and include every
 kind of fault.
 """

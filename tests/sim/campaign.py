@@ -7,7 +7,7 @@ seed, so a campaign can be arbitrarily long.
 import json
 import subprocess
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass, field
@@ -55,6 +55,7 @@ class Told:
     faults: dict[str, int]
     invariant: str | None = None
     sentence: str = ""
+    outcomes: dict[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -67,6 +68,10 @@ class Campaign:
     virtual_ms: int = 0
     blocks: int = 0
     faults: dict[str, int] = field(default_factory=dict)
+    outcomes: Counter[str] = field(default_factory=Counter)
+    """How often each case occurred, in the seeds that have protocol levels 4 and later."""
+    outcome_seeds: Counter[str] = field(default_factory=Counter)
+    """In how many seeds each case occurred."""
     failures: list[tuple[int, str]] = field(default_factory=list)
     took_s: float = 0.0
 
@@ -78,6 +83,8 @@ class Campaign:
         self.blocks += told.height
         for name, count in told.faults.items():
             self.faults[name] = self.faults.get(name, 0) + count
+        self.outcomes.update(told.outcomes)
+        self.outcome_seeds.update(told.outcomes.keys())
         if told.invariant is not None:
             self.failures.append((told.seed, told.invariant))
 
@@ -88,6 +95,8 @@ class Campaign:
             "events": self.events, "virtual_hours": round(self.virtual_ms / 3_600_000, 2),
             "blocks": self.blocks, "minutes": round(self.took_s / 60, 1),
             "faults": dict(sorted(self.faults.items())), "rows": self.rows,
+            "outcomes": dict(sorted(self.outcomes.items())),
+            "outcome_seeds": dict(sorted(self.outcome_seeds.items())),
             "failures": self.failures, "commit": commit(), "date": f"{datetime.now(UTC):%Y-%m-%d}",
         }  # fmt: skip
         return json.dumps(facts, indent=1) + "\n"
@@ -123,11 +132,19 @@ class Campaign:
                 "|---|---|",
                 *[f"| {name} | {count:,} |" for name, count in sorted(self.faults.items())],
                 "",
+                *self._outcome_table(),
                 f"Failing seeds: {failures}",
                 *[f"- {seed}: {invariant}" for seed, invariant in self.failures],
                 "",
             ]
         )
+
+    def _outcome_table(self) -> list[str]:
+        rows = [
+            f"| {name} | {count:,} | {self.outcome_seeds[name]:,} |"
+            for name, count in sorted(self.outcomes.items())
+        ]
+        return ["| Outcome | Count | Seeds |", "|---|---|---|", *rows, ""] if rows else []
 
 
 def commit() -> str:
@@ -189,7 +206,8 @@ def tell(engine: Engine, seed: int) -> Told:
 def _told(seed: int, result: Result, faults: dict[str, int]) -> Told:
     broken = result.violation
     facts = (seed, result.events, result.virtual_ms, result.height, faults)
-    return Told(*facts) if broken is None else Told(*facts, broken.invariant, broken.sentence)
+    failure = (None, "") if broken is None else (broken.invariant, broken.sentence)
+    return Told(*facts, *failure, result.outcomes)
 
 
 def smallest(engine: Engine, seed: int, invariant: str) -> str:

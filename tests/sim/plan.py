@@ -138,6 +138,11 @@ SETTLING_FROM = 17_000_000
 QUEUEING_FROM = 18_000_000
 """The first seed, for both engines, with queues, netting and business days (protocol level 6)."""
 
+BUSY_FROM = 18_002_000
+"""The first seed, for both engines, in which banks are short of funds and the network has the
+capacity for their traffic, so that most runs queue, net and close a business day.
+"""
+
 ACCIDENTS = ("clock-set", "sick-disk")
 """Faults that only the seventh random stream draws, each in most of its runs. These runs have no
 other clock jumps.
@@ -223,6 +228,10 @@ class Plan:
     upkeep: Upkeep | None = None
     sets_clocks: bool = False
     """Whether nodes have a monotonic clock and a separate wall clock that is stepped by minutes."""
+    quiet_ms: int = 0
+    """How long the fault phase runs in fair weather and without the nemesis, so that payments are
+    pending when the first fault is injected.
+    """
     set_back: int | None = None
     """The Raft validator whose machine is rolled back once enough peers hold the statements that it
     will forget. The machine is then lost.
@@ -263,7 +272,36 @@ def plan_of(seed: int, engine: Engine = "pbft") -> Plan:
         plan = replace(plan, upkeep=replace(plan.upkeep, prunes_late_ms=400))
     if seed >= ACCIDENTS_FROM:
         plan = _with_accidents(plan)
+    if seed >= BUSY_FROM:
+        plan = _busy(plan)
     return plan
+
+
+def _busy(plan: Plan) -> Plan:
+    """Give the plan steady traffic, and in most runs blocks and clocks that keep up with it.
+
+    An instruction fills a block of the smallest size, and a clock that is minutes ahead stops the
+    ledger's time for the rest of the run. Either leaves few payments that can queue or settle.
+    """
+    draw = Random(f"plan/busy/{plan.engine}/{plan.seed}")
+    parameters, faults = plan.parameters, plan.faults
+    if draw.random() < 0.9:
+        sizes = ((8, 500), (8, 40_000), (50, 1_000), (50, 40_000), (2_000, 40_000))
+        count, work = draw.choice(sizes[:1] if OVERFILLER in plan.hostile.values() else sizes)
+        parameters = with_fields(parameters, block_transactions_max=count, block_work_max=work)
+    if draw.random() < 0.7:
+        faults = tuple(each for each in faults if each != "clock-set")
+    every_ms, bodies = draw.choice(((80, 6), (120, 10), (160, 14)))
+    return replace(
+        plan,
+        parameters=parameters,
+        faults=faults,
+        submissions_every_ms=every_ms,
+        bodies_per_submission=bodies,
+        validity_ms=(max(1_000, plan.validity_ms[0]), plan.validity_ms[1]),
+        chaos_ms=max(plan.chaos_ms, 6_000),
+        quiet_ms=draw.choice((0, 1_500, 1_500, 2_000, 2_000)),
+    )
 
 
 def _with_accidents(plan: Plan) -> Plan:

@@ -28,18 +28,22 @@ from tallystick.node.core.observer_replica import Follower
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.sim import scoring, waiting
+from tests.sim.busy_day import BusyDay
 from tests.sim.changing import Changing
 from tests.sim.checkers import Violation, hold
 from tests.sim.checkers.absences import check_absences
 from tests.sim.checkers.ballots import Ballots
 from tests.sim.checkers.controls import Controls
 from tests.sim.checkers.epochs import BallotsByEpoch
+from tests.sim.checkers.queues import Queues
 from tests.sim.crypto import Purse
 from tests.sim.disk import SimStore
 from tests.sim.hostile import Hostile
 from tests.sim.nemesis import Nemesis
 from tests.sim.plan import (
+    BUSY_FROM,
     EPOCH_MS,
+    FAIR,
     QUEUEING_FROM,
     RAISING_FROM,
     SCORING_FROM,
@@ -62,7 +66,7 @@ CALM_MS = 2_500
 
 OPEN = "admitted transactions are open"
 
-WORKLOADS = {SETTLING_FROM: Settling, QUEUEING_FROM: Queueing}
+WORKLOADS = {SETTLING_FROM: Settling, QUEUEING_FROM: Queueing, BUSY_FROM: BusyDay}
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 
 RECEIPTS_SAMPLED = 6
@@ -137,7 +141,8 @@ class Play:
         plan, kind = self.plan, settling_of(self.plan.seed)
         levels = kind.first_level(plan.seed) + 1, kind.last_level + 1
         self.raising = RaisingInSteps(self.world, self.clients, self.purse, *levels)
-        self.world.chain.controls = Controls()
+        self.world.chain.controls = controls = Controls()
+        self.world.chain.queues = Queues(controls)
         self.clients.waiting = kind(
             self.world, holds, Random(f"settling/{plan.engine}/{plan.seed}")
         )
@@ -219,7 +224,11 @@ class Play:
         if plan.hand_over_every_ms:
             world.at(1 + self.asking.randrange(1_000), self._hand_over)
         self._again(plan.submissions_every_ms, self.clients.send_some)
-        self._again(plan.fault_every_ms, self.nemesis.strike)
+        if plan.quiet_ms:
+            world.net.weather = FAIR
+            world.at(min(plan.quiet_ms, plan.chaos_ms - 1), self._begin_faults)
+        else:
+            self._begin_faults()
         if "twins" in plan.hostile.values():
             self._again(400, world.shuffle_sides)
         if SET_BACK in plan.hostile.values() or plan.set_back is not None:
@@ -229,6 +238,10 @@ class Play:
         if self.raising is not None:
             self.raising.begin()
         world.run(plan.chaos_ms)
+
+    def _begin_faults(self) -> None:
+        self.world.net.weather = self.plan.weather
+        self._again(self.plan.fault_every_ms, self.nemesis.strike)
 
     def _again(self, every_ms: int, action: Callable[[], None]) -> None:
         """Run `action` at random intervals averaging `every_ms` during the fault phase."""

@@ -90,3 +90,12 @@ def test_a_failure_is_told_by_seed_and_invariant() -> None:
     assert campaign.failures == [(8, "I2")]
     assert "- 8: I2" in campaign.summary()
     assert campaign.rows == ["F1"]
+
+
+def test_a_report_says_how_often_and_in_how_many_seeds_each_outcome_occurred() -> None:
+    campaign = Campaign("pbft")
+    assert "Outcome" not in campaign.summary()
+    for seed, count in enumerate((1_000, 5)):
+        campaign.add(Told(seed, 10, 1_000, 3, {}, outcomes={"Queue: left SETTLED": count}))
+    assert "| Queue: left SETTLED | 1,005 | 2 |" in campaign.summary()
+    assert json.loads(campaign.report())["outcome_seeds"] == {"Queue: left SETTLED": 2}

@@ -1,46 +1,73 @@
 """Tests that queues and netting survive crashes, joins and upgrades, and that planted bugs show."""
 
 from collections import Counter
-from collections.abc import Sequence
 
 import pytest
 
+from tallystick.contracts.queue_book import BankQueue
+from tallystick.contracts.queues import admission, schedule
 from tallystick.contracts.queues.netting_pass import NettingPass
-from tests.sim.plan import QUEUEING_FROM, Engine
+from tests.sim.plan import BUSY_FROM, Engine
 from tests.sim.run import run_seed
 from tests.sim.test_seeds import broken
 
-CASES = {
-    "Instruction AWAITING_EARLIEST_TIME",
-    "Instruction ends SETTLED",
-    "Instruction ends UNSETTLED_AT_CLOSE",
-    "ManageQueue SETTLED",
+USUAL = {
+    "Instruction AWAITING_COUNTERPARTY",
+    "Queue: entered INSUFFICIENT_FUNDS",
+    "Queue: join, repair or restore with queued payments",
+    "Queue: left SETTLED",
+    "Queue: restart with queued payments",
+    "Restrict SETTLED",
     "SetCalendar SETTLED",
 }
-RICH = 9, 2
-"""The offsets of PBFT seeds that cover every case together."""
+"""The cases that must occur in at least half of the seeds."""
+CASES = {
+    "Deal: both sides settled",
+    "ExtendDay SETTLED",
+    "Instruction AFTER_CUSTOMER_CUTOFF",
+    "ManageQueue SETTLED",
+    "Queue: entered AWAITING_EARLIEST_TIME",
+    "Queue: gridlock resolved",
+    "Queue: left UNSETTLED_AT_CLOSE",
+    "Queue: settled in the last netting",
+    "Queue: upgrade with queued payments",
+}
+"""The cases that must occur at least once in eight seeds."""
+
+_net = NettingPass.net
 
 
-@pytest.mark.parametrize(
-    ("engine", "numbers"),
-    [
-        pytest.param("pbft", RICH, marks=pytest.mark.slow),
-        pytest.param("pbft", range(8), marks=pytest.mark.campaign),
-        pytest.param("raft", range(8), marks=pytest.mark.campaign),
-    ],
-)
-def test_every_case_happens_and_every_invariant_holds(
-    engine: Engine, numbers: Sequence[int]
-) -> None:
-    results = [run_seed(QUEUEING_FROM + number, engine=engine) for number in numbers]
-    assert broken(results, engine) == []
-    assert not CASES - sum((Counter(each.outcomes) for each in results), Counter[str]()).keys()
+@pytest.mark.slow
+def test_payments_queue_and_every_invariant_holds() -> None:
+    results = [run_seed(BUSY_FROM + number) for number in range(3)]
+    assert broken(results) == []
+    assert not USUAL.difference(*(each.outcomes for each in results))
 
 
 @pytest.mark.campaign
-def test_a_pass_that_ignores_the_earliest_time_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    net = NettingPass.net
-    monkeypatch.setattr(NettingPass, "net", lambda self, due_ms: net(self, due_ms + 60_000))
-    violation = run_seed(QUEUEING_FROM + RICH[0], engine="pbft").violation
-    assert violation is not None
-    assert "before its earliest time" in str(violation)
+@pytest.mark.parametrize("engine", ["pbft", "raft"])
+def test_every_case_happens_and_every_invariant_holds(engine: Engine) -> None:
+    results = [run_seed(BUSY_FROM + number, engine=engine) for number in range(8)]
+    assert broken(results, engine) == []
+    seeds = Counter(case for each in results for case in each.outcomes)
+    assert {case for case in USUAL if seeds[case] < len(results) / 2} == set()
+    assert CASES - seeds.keys() == set()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    ("owner", "name", "planted", "message"),
+    [
+        (NettingPass, "net", lambda self, due_ms: _net(self, due_ms + 60_000), "earliest time"),
+        (BankQueue, "blocks", lambda *_: False, "overtook an urgent or high one"),
+        (admission, "timing_fault", lambda *_: None, "accepted after its cut-off"),
+        (schedule, "_assets_to_pass", lambda *_: [], "a payment that can end stays queued"),
+    ],
+    ids=["earliest times", "priorities", "cut-offs", "passes"],
+)
+def test_a_ledger_that_ignores_a_rule_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, planted: object, message: str
+) -> None:
+    monkeypatch.setattr(owner, name, planted)
+    violations = (run_seed(BUSY_FROM + number).violation for number in range(20))
+    assert message in str(next(filter(None, violations), None))

@@ -18,6 +18,7 @@ from tests.sim.plan import (
     ACCIDENTS,
     ACCIDENTS_FROM,
     ASKING_FROM,
+    BUSY_FROM,
     CHANGING_FROM,
     CRASH_POINTS,
     FAULTS,
@@ -28,7 +29,6 @@ from tests.sim.plan import (
     LATER_FROM,
     OVERFILLING_FROM,
     PRUNING_LATE_FROM,
-    QUEUEING_FROM,
     RAISING_FROM,
     ROTATING_FROM,
     SCORING_FROM,
@@ -106,8 +106,8 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(SCORING_FROM, SCORING_FROM + 25)),
     ("pbft", range(SETTLING_FROM, SETTLING_FROM + 50)),
     ("raft", range(SETTLING_FROM, SETTLING_FROM + 50)),
-    ("pbft", range(QUEUEING_FROM, QUEUEING_FROM + 50)),
-    ("raft", range(QUEUEING_FROM, QUEUEING_FROM + 50)),
+    ("pbft", range(BUSY_FROM + 50, BUSY_FROM + 100)),
+    ("raft", range(BUSY_FROM + 50, BUSY_FROM + 100)),
 ]
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
 

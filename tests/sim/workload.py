@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tests.sim.crypto import Purse, VoteKeys, spend_public
-from tests.sim.plan import BANKS, EPOCH_MS, ROTATING_FROM, Plan
+from tests.sim.plan import BANKS, BUSY_FROM, EPOCH_MS, ROTATING_FROM, Plan
 
 CAP_MINOR = 50_000
 ROLLING_MINOR = 400_000
@@ -43,6 +43,9 @@ GOVERNOR = 1
 """The bank whose root account changes the validator set."""
 RETRIES_MAX = 5
 
+SCARCE_ASSETS = ("CHF", "GBP")
+"""The additional assets from `BUSY_FROM` on. Only `busy_day` issues them, in small amounts."""
+
 KNOWN_TO_SOME = ("\U0001fae8", "\U0001fae9", "\u2ffc", "\u180e", "\u0560", "é")
 """Characters that only some Python releases consider printable. The last one is printable in all of
 them.
@@ -50,9 +53,7 @@ them.
 
 
 def genesis_of(plan: Plan, keys: VoteKeys) -> Genesis:
-    """Return the genesis document of a small network with three banks, two assets and tight
-    limits.
-    """
+    """Return the genesis document of a small network with three banks and tight limits."""
     members = tuple(
         MemberEntry(NodeId(node), f"node-{node}", ParticipantId(node % BANKS), keys.public[node], bytes([node]) * 32)
         for node in range(plan.members)
@@ -61,9 +62,8 @@ def genesis_of(plan: Plan, keys: VoteKeys) -> Genesis:
         ParticipantEntry(ParticipantId(bank), f"bank-{bank}", (spend_public(bank),), 1, bytes([bank]) * 16)
         for bank in range(BANKS)
     )  # fmt: skip
-    assets = tuple(
-        AssetEntry(code, 2, ParticipantId(0), SUPPLY_CAP_MINOR) for code in ("EUR", "USD")
-    )
+    codes = sorted(("EUR", "USD", *(SCARCE_ASSETS if plan.seed >= BUSY_FROM else ())))
+    assets = tuple(AssetEntry(code, 2, ParticipantId(0), SUPPLY_CAP_MINOR) for code in codes)
     rules = tuple(
         RuleEntry(rule, 1, asset.code, tier, limit)
         for rule, limit in ((1, CAP_MINOR), (4, ROLLING_MINOR))

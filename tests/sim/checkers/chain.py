@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.genesis import Parameters
@@ -27,6 +28,7 @@ from tests.sim.checkers import Violation, hold
 from tests.sim.checkers.controls import Controls
 from tests.sim.checkers.epochs import Epochs
 from tests.sim.checkers.legs import balances_named, movements_of
+from tests.sim.checkers.queues import Queues
 from tests.sim.checkers.scores import Scores
 
 BODY_ONLY = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
@@ -189,6 +191,8 @@ class Chain:
     """The fraud score checker, if the run has a scoring service."""
     controls: Controls | None = None
     """The checker of limits, restrictions and deals, if the run has them."""
+    queues: Queues | None = None
+    """The checker of queues and business days, if the run can have them."""
     seen: dict[str, int] = field(default_factory=dict)
     """The height at which each host was last checked."""
     _touched: dict[int, set[tuple[bytes, str]]] = field(default_factory=dict)
@@ -218,6 +222,7 @@ class Chain:
         """Check that the blocks that were durable before a crash are still present after the
         restart.
         """
+        self._count_with_queues("restart", ledger)
         height, link = durable
         hold(
             ledger.height >= height, "I3", f"{name} lost final blocks: {ledger.height} of {height}"
@@ -239,6 +244,7 @@ class Chain:
         """
         self.seen[name] = min(ledger.height, self.height)
         self.after_step(name, ledger)
+        self._count_with_queues("join, repair or restore", ledger)
         height, store = ledger.height, ledger.store
         if not height:
             return  # a node repaired without a disk starts from genesis
@@ -256,6 +262,10 @@ class Chain:
         for body, until_ms in self.model.refused.items():
             below = self.model.bodies[body][0] <= height and until_ms >= ledger.time_ms
             hold(ledger.state.was_rejected_without_id(body) == below, "I8", f"{name} forgot what it may not order again, or invented it")  # fmt: skip
+
+    def _count_with_queues(self, event: str, ledger: Ledger) -> None:
+        if self.queues is not None and ledger.state.record(QUEUED_ASSETS_KEY) is not None:
+            self.queues.count(f"{event} with queued payments")
 
     def _compare(self, name: str, height: int, record: BlockRecord, ledger: Ledger) -> None:
         parent = record.header.parent_link
@@ -331,6 +341,8 @@ class Chain:
         if self.controls is not None:
             hold(len(ended) <= self.parameters.block_transactions_max, "I15", f"block {height} ends {len(ended)} payments")  # fmt: skip
             self.controls.played(played + ended)
+        if self.queues is not None:
+            self.queues.played(record.header.time_ms, played + ended, self.model.balances)
         self._touched[height] = touched
         held: dict[str, int] = {}
         for (_, code), amount in self.model.balances.items():

@@ -39,8 +39,10 @@ class Controls:
     """Maps each linked account to its bank's root account and its pseudonym."""
     flags: dict[tuple[bytes, bool, bytes], int] = field(default_factory=dict)
     """The restrictions, by (account or customer, whether by the authority, reference)."""
-    sets: dict[tuple[bytes, bytes], tuple[LimitSet, Counter[bytes]]] = field(default_factory=dict)
-    """Maps (bank or empty, holder) to a limit set and what each account has sent under it."""
+    sets: dict[tuple[bytes, bytes, str], tuple[LimitSet, Counter[bytes]]] = field(
+        default_factory=dict
+    )
+    """Maps (bank or empty, holder, asset) to a limit set and what each account sent under it."""
     deals: set[tuple[bytes, int]] = field(default_factory=set)
     """The name and deadline of each settled deal."""
     seen: Counter[str] = field(default_factory=Counter)
@@ -69,15 +71,16 @@ class Controls:
         hold(set(sides.values()) <= {2}, "I7", "one side of a deal settled without the other")
         hold(self.deals.isdisjoint(sides), "I8", "a deal settled twice")
         self.deals.update(sides)
+        self.seen.update(["Deal: both sides settled"] * len(sides))
 
-    def _restricted(self, name: bytes, mask: int) -> bool:
+    def is_restricted(self, name: bytes, mask: int) -> bool:
         targets = name, self.customers.get(name)
         return any(flags & mask for key, flags in self.flags.items() if key[0] in targets)
 
     def _unrestricted(self, sent: Transaction) -> None:
         for each in () if isinstance(sent, Seize) else movements_of(sent):
-            hold(not self._restricted(each.debtor, STOPS_DEBITS), "I10", "a frozen account paid")
-            hold(not self._restricted(each.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
+            hold(not self.is_restricted(each.debtor, STOPS_DEBITS), "I10", "a frozen account paid")
+            hold(not self.is_restricted(each.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
 
     def _within_limits(self, sent: Transaction) -> None:
         payer = sent.account
@@ -85,8 +88,8 @@ class Controls:
             return
         bank, customer = self.banks[payer], self.customers.get(payer)
         group = [name for name, each in self.customers.items() if each == customer] or [payer]
-        for key in self.sets.keys() & {(b"", NO_ACCOUNT), (bank, NO_ACCOUNT), (bank, payer)}:
-            limits, totals = self.sets[key]
+        scopes = {(b"", NO_ACCOUNT), (bank, NO_ACCOUNT), (bank, payer)}
+        for limits, totals in [each for key, each in self.sets.items() if key[:2] in scopes]:
             amount = sum(e.amount_minor for e in movements_of(sent) if e.asset == limits.asset)
             totals[payer] += amount
             for row in limits.rows if amount else ():
@@ -106,4 +109,4 @@ class Controls:
             self.flags[key] = (self.flags.get(key, 0) | sent.add) & ~sent.lift
         elif isinstance(sent, ChangePolicy):
             for each in sent.limit_sets:
-                self.sets[bank if sent.for_bank else b"", each.holder] = each, Counter()
+                self.sets[bank if sent.for_bank else b"", each.holder, each.asset] = each, Counter()
