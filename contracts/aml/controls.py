@@ -138,6 +138,8 @@ class Controls:
 
         Plain payments read only this, which is much cheaper than a profile.
         """
+        self.incoming: list[tuple[Credit, IncomingFinding]] = []
+        """The findings of the payees' rows in this block, in order."""
         self._ledger = ledger
         self._assess = assess
         self._states: dict[bytes, ControlState] = {}
@@ -186,7 +188,7 @@ class Controls:
         payee's limits for free. If it returns True, the credits are counted, and the caller must
         call `delivered` for each of them when it changes the balance.
         """
-        reports: list[tuple[Profile, IncomingFinding]] = []
+        reports: list[tuple[Profile, Credit, IncomingFinding]] = []
         for at, credit in enumerate(due):
             profile = self.profiles[credit.creditor, credit.asset]
             if profile is not None and not self._accepts(profile, credit, digest, reports):
@@ -194,8 +196,8 @@ class Controls:
                     self._count(earlier, -1)
                 return False
             self._count(credit, 1)
-        for profile, finding in reports:
-            profile.own.record_incoming(finding)
+        for report in reports:
+            self._record_incoming(*report)
         return True
 
     def admit_now(self, credit: Credit, digest: bytes) -> bool:
@@ -261,7 +263,7 @@ class Controls:
         profile: Profile,
         credit: Credit,
         digest: bytes,
-        reports: list[tuple[Profile, IncomingFinding]],
+        reports: list[tuple[Profile, Credit, IncomingFinding]],
     ) -> bool:
         if profile.flags & STOPS_CREDITS:
             return False
@@ -277,10 +279,14 @@ class Controls:
             if outcome == verdict.action:
                 finding = IncomingFinding(*about, rule, outcome, window_s, observed, threshold)
                 if outcome == REJECT:
-                    profile.own.record_incoming(finding)
+                    self._record_incoming(profile, credit, finding)
                     return False
-                reports.append((profile, finding))
+                reports.append((profile, credit, finding))
         return True
+
+    def _record_incoming(self, profile: Profile, credit: Credit, finding: IncomingFinding) -> None:
+        profile.own.record_incoming(finding)
+        self.incoming.append((credit, finding))
 
     def _count(self, credit: Credit, sign: int) -> None:
         key, amount_minor = (credit.creditor, credit.asset), sign * credit.amount_minor
