@@ -1,19 +1,27 @@
 """The contracts that issue new units of an asset and destroy existing ones.
 
 Only the asset's issuer can do either. The supply cap is below 2**63, so balances cannot overflow.
-An issuance has no payer, so only the creditor's limit rows and restrictions apply to it.
+No limit row applies to the issuer, but a freeze of its account stops both. An issuance also meets
+the creditor's rows and restrictions.
 """
+
+from typing import Final
 
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.contracts.authorization import may_issue
 from tallystick.contracts.clearance import is_debit_stopped
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Redeem
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+
+_STOPS_ISSUANCE: Final = STOPS_DEBITS | int(RestrictionFlag.REVIEW)
+"""An issuance cannot wait for review. A blocked amount does not stop it, because it spends none."""
 
 
 def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
@@ -35,6 +43,10 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
     if supply_minor > asset.supply_cap_minor:
         return outcomes.SUPPLY_CAP
     if working.level.controls:
+        # A root account has no customer, so these are all of its restrictions.
+        restrictions = working.controls.of_account(transaction.account).restrictions
+        if any(each.flags & _STOPS_ISSUANCE for each in restrictions):
+            return outcomes.DECLINED
         credit = Credit(b"", transaction.creditor, code, amount_minor)
         if not working.controls.admit(
             [credit], working.taken[transaction.account + transaction.id]
@@ -64,7 +76,7 @@ def redeem(working: WorkingSet, transaction: Redeem, issuer: Account) -> Decisio
     spare_minor = issuer.balance(code) - amount_minor
     if spare_minor < 0:
         return rejected(RejectReason.INSUFFICIENT_FUNDS)
-    if is_debit_stopped(working, transaction.account, code, spare_minor):
+    if is_debit_stopped(working, transaction.account, code, spare_minor, reviewed=False):
         return outcomes.DECLINED
 
     issuer.set_balance(code, spare_minor)

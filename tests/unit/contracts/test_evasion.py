@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
-from tallystick.network.wire.transactions import Ruling, Transaction
+from tallystick.network.wire.transactions import Redeem, Ruling, Transaction
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import row
 from tests.vectors.levels.controls import BLOCK, CLOSED, HELD, NO_CREDITS, NO_DEBITS, REVIEW
@@ -173,3 +173,27 @@ def test_a_stranger_cannot_use_up_a_payees_limit_for_free() -> None:
         (s.authorize(s.alice, s.bob, 1), "AWAITING_CAPTURE"),
     )
     s.expect(s.transfer(s.alice, s.bob, 1), (s.transfer(s.alice, s.bob, 1), "DECLINED"))
+
+
+@pytest.mark.parametrize("flag", [REVIEW, NO_DEBITS, CLOSED])
+def test_a_frozen_issuer_can_neither_issue_nor_redeem(flag: int) -> None:
+    s = Scenario(5)
+
+    def attempts() -> list[str]:
+        redeem = s.sign(Redeem, s.birch, asset="JPY", amount_minor=1)
+        return s.run(s.issue(s.alice, 1, "JPY"), redeem)
+
+    s.expect(s.issue(s.birch, 5, "JPY"), s.restrict(s.authority, s.birch, flag, order=1))
+    assert attempts() == ["DECLINED", "DECLINED"]
+    s.expect(s.restrict(s.authority, s.birch, lift=flag, order=1))
+    assert attempts() == ["SETTLED", "SETTLED"]
+
+
+def test_a_blocked_amount_stops_redemption_but_not_issuance() -> None:
+    s = Scenario(5)
+    s.expect(
+        s.issue(s.central, 5),
+        s.restrict(s.authority, s.central, BLOCK, order=1, amount_minor=5),
+        s.issue(s.alice, 9),
+        (s.sign(Redeem, s.central, asset="EUR", amount_minor=1), "DECLINED"),
+    )
