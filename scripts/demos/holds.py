@@ -2,8 +2,8 @@
 reviews them.
 
 A customer sends three payments above her limit. Two reviewers release the first, one reviewer
-denies the second, and the third expires without a decision. She then looks up the reason and how
-much she can still send.
+denies the second, and the third expires without a decision. She then looks up why a payment above
+the limit is rejected, and how much she can still send.
 """
 
 import argparse
@@ -70,6 +70,8 @@ class HeldPaymentsDemo(CustomerDemo):
 
     waiting: dict[str, dict[str, Any]] = field(default_factory=dict)
     """The identifiers of each held payment, keyed by its intended outcome."""
+    over_limit: Facts = field(default_factory=dict)
+    """The identifiers of the payment that was rejected because it could not wait."""
 
     def raise_level(self) -> bool:
         self.stage.chapter(
@@ -107,7 +109,7 @@ class HeldPaymentsDemo(CustomerDemo):
             "and the payment is held for review.",
         )
         shop = self.root("bank-b")
-        refused = self.json("pay", shop, "8000.00", "USD", *self.by("alice"))
+        self.over_limit = self.json("pay", shop, "8000.00", "USD", *self.by("alice"))
         for name, amount, more in (
             ("let go", "8000.00", ()),
             ("refused", "3000.00", ()),
@@ -116,7 +118,7 @@ class HeldPaymentsDemo(CustomerDemo):
             words = ("pay", shop, amount, "USD", "--may-wait", *more, *self.by("alice"))
             self.waiting[name] = self.json(*words)
         states = {each["outcome"] for each in self.waiting.values()}
-        held = refused["outcome"] == "rejected" and states == {"interim"}
+        held = self.over_limit["outcome"] == "rejected" and states == {"interim"}
         return self.stage.check(
             held, "all three payments are held, and the payee has received nothing"
         )
@@ -147,11 +149,11 @@ class HeldPaymentsDemo(CustomerDemo):
     def explain(self) -> bool:
         self.stage.chapter(
             "Look up the reason and the remaining limit",
-            "Alice checks her limits in her wallet, and opens the denied payment on her "
+            "Alice checks her limits in her wallet, and opens the payment that exceeded them on her "
             "bank's web page.",
         )
         self.terminal.run("account", "limits", *self.by("alice"))
-        said = self.page(self.waiting["refused"])
+        said = self.page(self.over_limit)
         for sentence in said:
             self.stage.tell(sentence)
         told = any("for the next payment" in sentence for sentence in said)
