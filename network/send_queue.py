@@ -24,6 +24,8 @@ OUTBOX_FRAMES_MAX = 20_000
 MESSAGE_BYTES = 1024 * 1024
 """The target message size, which keeps a vote from waiting behind more than one megabyte."""
 
+_RELIABLE = frozenset((Channel.CONSENSUS, Channel.SESSION))
+
 
 class Outbox:
     """The outgoing frame queue of one connection. Each new connection starts with an empty one."""
@@ -63,7 +65,7 @@ class Outbox:
 
     def put(self, frame: bytes, promise: bool) -> None:
         """Queue a frame, dropping the oldest best-effort frames if the queue is full."""
-        keep = promise or frame[0] == Channel.CONSENSUS or frame[0] == Channel.SESSION
+        keep = promise or frame[0] in _RELIABLE
         if not self._has_room(len(frame)):
             self._make_room(len(frame))
             if not self._has_room(len(frame)):
@@ -80,6 +82,9 @@ class Outbox:
         """Remove and return the frames for the next message. The list is empty if nothing is
         queued.
         """
+        if len(self._kept) + len(self._hearsay) == 1:  # the usual case: a single vote
+            self._size = 0
+            return [(self._kept or self._hearsay).pop()[1]]
         frames: list[bytes] = []
         size = 0
         backlog = self._size > MESSAGE_BYTES
@@ -102,7 +107,8 @@ class Outbox:
         return self._kept if self._kept[0][0] < self._hearsay[0][0] else self._hearsay
 
     def _has_room(self, size: int) -> bool:
-        return len(self) < self._frames_max and self._size + size <= self._bytes_max
+        frames = len(self._kept) + len(self._hearsay)
+        return frames < self._frames_max and self._size + size <= self._bytes_max
 
     def _make_room(self, size: int) -> None:
         while self._hearsay and not self._has_room(size):

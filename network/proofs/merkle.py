@@ -254,8 +254,11 @@ class Log(MerkleProver):
 
         This is used for pipelined blocks that are not final yet.
         """
-        longer = _Peaks(self._node(depth, at >> depth) for at, depth in _spans(0, self.size))
-        longer.size = self.size
+        # A maximal complete subtree is the last node of its level.
+        size, levels = self.size, self._levels
+        depths = reversed(range(size.bit_length()))
+        longer = _Peaks([bytes(levels[depth][-32:]) for depth in depths if size >> depth & 1])
+        longer.size = size
         for leaf in pending:
             longer.append(leaf)
         return longer.root()

@@ -76,7 +76,8 @@ class Link:
         self._clock = clock
         self._channels = CHANNELS[role_of(peer)]
         self.outbox = Outbox()
-        self._wake = asyncio.Event()
+        self._idle: asyncio.Future[None] | None = None
+        """What the writer waits for while the outbox is empty."""
         self._over: str | None = None
 
     def send(self, frame: bytes, promise: bool) -> None:
@@ -84,13 +85,17 @@ class Link:
         self.outbox.put(frame, promise)
         if self.outbox.overrun:
             self.end("the peer reads too slowly and its outgoing queue is full")
-        self._wake.set()
+        self._wake_writer()
 
     def end(self, why: str) -> None:
         """Schedule the connection to close, and stop delivering its frames."""
         if self._over is None:
             self._over = why
-            self._wake.set()
+            self._wake_writer()
+
+    def _wake_writer(self) -> None:
+        if self._idle is not None and not self._idle.done():
+            self._idle.set_result(None)
 
     async def live(self) -> str:
         """Run the reader and writer until the connection ends, and return the reason."""
@@ -112,21 +117,22 @@ class Link:
             await shut(self._socket, self._over)
 
     async def _write(self) -> None:
-        send, wake, outbox = self._socket.send_bytes, self._wake, self.outbox
+        send, outbox = self._socket.send_bytes, self.outbox
+        create_future = asyncio.get_running_loop().create_future
         try:
             while self._over is None:
-                if frames := outbox.take():
-                    await send(pack_many(frames))
+                if outbox.size:
+                    await send(pack_many(outbox.take()))
                 else:
-                    await wake.wait()
-                    wake.clear()
+                    self._idle = create_future()
+                    await self._idle
         except (ConnectionError, RuntimeError) as error:
             # aiohttp raises RuntimeError when the socket is closing.
             self.end(f"cannot write: {error}")
 
     async def _read(self) -> None:
-        receive = self._socket.receive
-        turn_ends_ms = self._clock() + READING_TURN_MS
+        receive, clock = self._socket.receive, self._clock
+        busy_ms = 0
         while self._over is None:
             try:
                 message = await receive()
@@ -134,19 +140,20 @@ class Link:
             except ConnectionError as error:
                 self.end(f"cannot read: {error}")
                 return
+            began_ms = clock()
             if message.type is WSMsgType.BINARY:
-                wait_ms = self._hear(message.data)
+                wait_ms = self._hear(message.data, began_ms)
             elif message.type is WSMsgType.TEXT:
                 wait_ms = self._garbage("received a text message instead of binary frames")
             else:
                 self.end(_closing(message.type, self._socket))
                 return
-            now_ms = self._clock()
-            if wait_ms or now_ms >= turn_ends_ms:
+            busy_ms += clock() - began_ms
+            if wait_ms or busy_ms >= READING_TURN_MS:
                 await asyncio.sleep(wait_ms / 1_000)
-                turn_ends_ms = self._clock() + READING_TURN_MS
+                busy_ms = 0
 
-    def _hear(self, message: bytes) -> int:
+    def _hear(self, message: bytes, now_ms: int) -> int:
         """Deliver the frames of one WebSocket message from the peer to the node.
 
         Returns the milliseconds to pause reading, which enforces the peer's rate limit.
@@ -155,7 +162,6 @@ class Link:
             frames = unpack_many(message)
         except Refused as refused:
             return self._garbage(str(refused))
-        now_ms = self._clock()
         wait_ms = 0
         on_frame, peer = self._sink.on_frame, self.peer
         for frame in frames:

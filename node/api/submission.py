@@ -21,6 +21,7 @@ from tallystick.network.wire.errors import Refused, invariant, present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
+from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
@@ -93,37 +94,42 @@ async def submit(request: web.Request) -> web.Response:
     # The body stays in memory until the response is ready, which may take a minute.
     with parts.quotas.reading.of(principal.name, len(body)):
         try:
-            return await (_bulk_answer if bulky else _json_answer)(request, body)
+            return await (_bulk_answer if bulky else _json_answer)(request, parts, principal, body)
         except Refused as refused:
             log_refused(principal.name, refused)
             raise
 
 
-async def _bulk_answer(request: web.Request, body: bytes) -> web.Response:
+async def _bulk_answer(
+    request: web.Request, parts: ApiParts, principal: Principal, body: bytes
+) -> web.Response:
     """Handle a msgpack submission.
 
     If the request exceeds the per-request limit, accept as many transactions as the rate limit
     allows. Older wallets send 500 at a time and resubmit the rest.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
     _refuse_when_full(parts)  # the node may have filled up while the body arrived
     bulk = _bulk(body)
     count, most = len(bulk.transactions), parts.quotas.request_max(principal.participant)
+    turns, raws, wait = request.app[TURNS], bulk.transactions, _WAIT_NUMBERS[bulk.wait]
     answers, tally = await _answers(
-        request, bulk.transactions, _WAIT_NUMBERS[bulk.wait], bulk.timeout_ms, in_part=count > most
+        parts, turns, principal, raws, wait, bulk.timeout_ms, in_part=count > most
     )
-    response = overload_problem(answers) or await _binary(request, answers)
+    response = overload_problem(answers) or await _binary(parts, turns, principal, answers)
     log_many(principal.name, answers, tally)
     if count > most:
         response.headers[REQUEST_MAX] = str(most)
     return response
 
 
-async def _json_answer(request: web.Request, body: bytes) -> web.Response:
+async def _json_answer(
+    request: web.Request, parts: ApiParts, principal: Principal, body: bytes
+) -> web.Response:
     once = _wants_batches_once(request)
     asked = body_of(body, TransactionsRequest)
     raws = [bytes.fromhex(text.removeprefix("0x")) for text in asked.transactions]
-    answers, tally = await _answers(request, raws, _WAITS[asked.wait], asked.timeout_ms)
+    turns, wait = request.app[TURNS], _WAITS[asked.wait]
+    answers, tally = await _answers(parts, turns, principal, raws, wait, asked.timeout_ms)
     if refusal := overload_problem(answers):
         return refusal
     results: list[schemas.TransactionResult] = []
@@ -141,9 +147,9 @@ async def _json_answer(request: web.Request, body: bytes) -> web.Response:
         if not number % RESULTS_AT_ONCE:
             await asyncio.sleep(0)
     if len(answers) == 1:
-        log_one(request[PRINCIPAL].name, results[0])
+        log_one(principal.name, results[0])
     else:
-        log_many(request[PRINCIPAL].name, answers, tally)
+        log_many(principal.name, answers, tally)
     if len(answers) == 1 and answers[0].state == "refused":
         return _single_refusal(answers[0], results[0])
     if once:
@@ -220,7 +226,13 @@ def _bulk(body: bytes) -> BulkRequest:
 
 
 async def _answers(
-    request: web.Request, raws: Sequence[bytes], wait: Wait, timeout_ms: int, in_part: bool = False
+    parts: ApiParts,
+    turns: CpuThrottle,
+    principal: Principal,
+    raws: Sequence[bytes],
+    wait: Wait,
+    timeout_ms: int,
+    in_part: bool = False,
 ) -> tuple[tuple[Answer, ...], Tally]:
     """Submit transactions, update the metrics, and return one result per transaction and their
     counts.
@@ -229,7 +241,6 @@ async def _answers(
     exceeds the per-request limit, or if there was no capacity and none of the transactions is
     already known.
     """
-    parts, principal = request.app[PARTS], request[PRINCIPAL]
     refusal: Refused | None = None
     try:
         answers = await _submitted(parts, principal, raws, wait, timeout_ms, in_part)
@@ -243,7 +254,7 @@ async def _answers(
         answers = (*answers, *left)
     counted = count_results(answers)
     if not TEMPORARY_REASONS.isdisjoint([reason for _, reason in counted]):
-        told = await resolve_duplicates(parts, request.app[TURNS], principal, raws, answers)
+        told = await resolve_duplicates(parts, turns, principal, raws, answers)
         if refusal is not None and told == answers:
             raise refusal
         answers, counted = told, count_results(told)
@@ -367,14 +378,15 @@ def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str 
     return transaction.account.hex(), transaction.id.hex(), digest
 
 
-async def _binary(request: web.Request, answers: Sequence[Answer]) -> web.Response:
+async def _binary(
+    parts: ApiParts, turns: CpuThrottle, principal: Principal, answers: Sequence[Answer]
+) -> web.Response:
     """Build the msgpack response to a bulk submission: one result per transaction, followed by the
     receipts grouped by block.
 
     Each result is [state, body id, reason number, height, index].
     """
-    reader, turns = request.app[PARTS].node.reader, request.app[TURNS]
-    is_customer = request[PRINCIPAL].is_customer
+    reader, is_customer = parts.node.reader, principal.is_customer
     places: dict[int, set[int]] = {}
     for answer in answers:
         if answer.state == "final":

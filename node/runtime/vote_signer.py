@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from nacl.bindings import crypto_sign, crypto_sign_BYTES, crypto_sign_seed_keypair
 
 from tallystick.common.atomic_files import create_private_file
 from tallystick.network.wire.errors import InvariantError, OperationalError
@@ -31,8 +32,10 @@ class FileVoteSigner:
         not private.
         """
         self.node = node
-        self._key: Ed25519PrivateKey | None = _load(path, password)
-        self.public_key = self._key.public_key().public_bytes_raw()
+        public_key, key = crypto_sign_seed_keypair(_load(path, password).private_bytes_raw())
+        self._key: bytes | None = key
+        """The key in libsodium's form. It produces the same signatures as OpenSSL, but faster."""
+        self.public_key = public_key
         """The 32-byte public key, as listed in the genesis document."""
 
     def sign(self, message: bytes) -> bytes:
@@ -41,7 +44,7 @@ class FileVoteSigner:
         """
         if self._key is None:
             raise InvariantError("refusing to sign: a halted node must not use its vote key")
-        return self._key.sign(message)
+        return crypto_sign(message, self._key)[:crypto_sign_BYTES]
 
     def seal(self) -> None:
         """Discard the key so that this process can no longer sign votes."""

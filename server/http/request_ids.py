@@ -24,8 +24,8 @@ def begin(headers: Mapping[str, str]) -> str:
     """Set and return the id of the current request, using the client's X-Request-Id if it is
     valid.
     """
-    request_id = headers.get(HEADER, "")
-    if not _USABLE.fullmatch(request_id):
+    request_id = headers.get(HEADER)
+    if request_id is None or not _USABLE.fullmatch(request_id):
         request_id = f"{_RANDOM.getrandbits(64):016x}"
     _CURRENT.set(request_id)
     structlog.contextvars.bind_contextvars(request_id=request_id)

@@ -23,6 +23,7 @@ DEPTH_MAX = 6
 ITEMS_MAX = 64
 
 _NUMBERS = (bool, int, float)
+_AS_THEY_ARE = frozenset((*_NUMBERS, type(None)))
 _SECRET = re.compile(
     r"secret|passw|private|credential|authori[sz]ation|bearer|jwt|mnemonic|passphrase"
     r"|(^|_)(seed|pem|token|cookie)(_|$)|(vote|tls|signing|spend)_key$",
@@ -47,7 +48,10 @@ def plain(value: object, depth: int = DEPTH_MAX) -> object:
     if depth and type(value) is dict:  # the checks below are slow, and log lines have many of these
         return plain_fields(value, depth) if value else {}
     if depth and type(value) is list:
-        return [plain(item, depth - 1) for item in value[:ITEMS_MAX]]
+        items = value[:ITEMS_MAX]
+        if _AS_THEY_ARE.issuperset(map(type, items)):
+            return items
+        return [plain(item, depth - 1) for item in items]
     if value is None or isinstance(value, _NUMBERS):
         return value
     if isinstance(value, Enum):
@@ -79,24 +83,31 @@ def _text(value: str) -> str:
 
 
 @lru_cache(maxsize=1_024)
-def _field(name: str) -> tuple[str, bool]:
-    """Return a field's display name and whether its value is redacted. Cached because log lines
-    repeat the same few fields.
+def _are_harmless(*names: object) -> bool:
+    """Return whether all these field names are shown as they are, and none suggests a secret.
+    Cached because log lines repeat the same few sets of fields.
     """
-    return str(plain(name, 0)), is_secret_name(name)
+    return all(
+        type(name) is str and _text(name) == name and not is_secret_name(name) for name in names
+    )
 
 
 def plain_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[str, object]:
     """Apply `plain` to a mapping, and redact the fields with secret-like names."""
-    shown: dict[str, object] = {}
-    for key, value in islice(pairs.items(), ITEMS_MAX):
-        name, hidden = _field(key if type(key) is str else str(plain(key, 0)))
-        if type(value) is int:
-            shown[name] = value
-        elif hidden and not isinstance(value, int):
-            shown[name] = REDACTED
-        elif type(value) is str:
-            shown[name] = _text(value)
-        else:
+    if len(pairs) > ITEMS_MAX or not _are_harmless(*pairs):
+        return dict(_field(*pair, depth) for pair in islice(pairs.items(), ITEMS_MAX))
+    shown = dict(pairs)
+    for name, value in pairs.items():
+        if type(value) is str:
+            if "PRIVATE KEY" in value or "eyJ" in value:
+                shown[name] = _text(value)
+        elif type(value) not in _AS_THEY_ARE:
             shown[name] = plain(value, depth - 1)
     return shown
+
+
+def _field(key: object, value: object, depth: int) -> tuple[str, object]:
+    """Return a field's display name and value."""
+    name = key if type(key) is str else str(plain(key, 0))
+    is_hidden = is_secret_name(name) and not isinstance(value, int)
+    return _text(name), REDACTED if is_hidden else plain(value, depth - 1)

@@ -56,7 +56,8 @@ class LogOutput:
         """
         self._write = write
         self._now = now
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._is_idle = True
@@ -73,7 +74,7 @@ class LogOutput:
         does.
         """
         line = text.encode("utf-8", "replace")
-        with self._changed:
+        with self._lock:  # cheaper than entering `_changed`
             # Threads no longer run during interpreter shutdown, and starting one would hang.
             is_late = sys.is_finalizing()
             if is_late or self._waiting_bytes + len(line) > WAITING_BYTES_MAX:

@@ -55,8 +55,9 @@ class _Window:
     total: int = 0
 
     def forget_before(self, moment: float) -> None:
-        while self.hits and self.hits[0][0] <= moment:
-            self.total -= self.hits.popleft()[1]
+        hits = self.hits
+        while hits and hits[0][0] <= moment:
+            self.total -= hits.popleft()[1]
 
 
 class WindowStore(Storage, MovingWindowSupport):
@@ -94,7 +95,8 @@ class WindowStore(Storage, MovingWindowSupport):
         `limit`.
         """
         now = self._now_s()
-        window = self._windows.put(key, self._windows.get(key) or _Window(), refresh=True)
+        window = self._windows.get(key) or self._windows.put(key, _Window())
+        self._windows.move_to_end(key)
         window.forget_before(now - expiry)
         if window.total + amount > limit:
             return False
@@ -110,11 +112,11 @@ class WindowStore(Storage, MovingWindowSupport):
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the window's start time in seconds and the number of units in it."""
-        window = self._windows.get(key)
+        now, window = self._now_s(), self._windows.get(key)
         if window is None:
-            return self._now_s(), 0
-        window.forget_before(self._now_s() - expiry)
-        return (window.hits[0][0] if window.hits else self._now_s()), window.total
+            return now, 0
+        window.forget_before(now - expiry)
+        return (window.hits[0][0] if window.hits else now), window.total
 
     def check(self) -> bool:
         return True

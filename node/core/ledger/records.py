@@ -32,19 +32,26 @@ RECORD_BYTES_MAX: Final = 2_048
 ENTRY_BYTES: Final = 200
 """Memory that a cached record takes in addition to its value."""
 
+READ_MAX: Final = 256
+"""Maximum number of remembered lookups of other records. Every block repeats about a dozen, most of
+them for records that do not exist.
+"""
+
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
 _MANY: Final = WAITING, ATTESTED, PENDING, APPROVAL, DEAL, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
+_NOT_REPEATED: Final = *_COUNTED, WAITING, ATTESTED, PENDING, APPROVAL, DEAL
+"""Key prefixes of records that belong to one account or payment."""
 _WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 
 
 class Records:
     """Cached read access to the certified state records of one ledger."""
 
-    __slots__ = ("_filter", "_map", "_recent", "_recent_bytes", "_row", "cached", "may_need_assessments")  # fmt: skip
+    __slots__ = ("_filter", "_map", "_read", "_recent", "_recent_bytes", "_row", "cached", "may_need_assessments")  # fmt: skip
 
     def __init__(self, row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
         """Create an empty cache. `row` reads a certified database row, durable or not."""
@@ -55,6 +62,8 @@ class Records:
         self._recent: dict[bytes, bytes] = {}
         """Recently written controls records, oldest first."""
         self._recent_bytes = 0
+        self._read: dict[bytes, bytes | None] = {}
+        """Results of recent lookups that no block has changed since. None means no record."""
         self._filter = KeyFilter()
         """The keys of all records under `_FILTERED`."""
         self.may_need_assessments = False
@@ -67,7 +76,14 @@ class Records:
             return found
         if key.startswith(_FILTERED) and not self._filter.may_contain(key):
             return None
-        return self._row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
+        if key in self._read:
+            return self._read[key]
+        found = self._row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
+        if not key.startswith(_NOT_REPEATED):
+            if len(self._read) >= READ_MAX:
+                self._read.clear()
+            self._read[key] = found
+        return found
 
     def loaded(self, key: bytes, value: bytes) -> None:
         """Index a record that was found in the database at startup."""
@@ -79,6 +95,7 @@ class Records:
         """Apply a final block's changes to the caches. None means that a record was deleted."""
         recent = self._recent
         for key, value in changed.items():
+            self._read.pop(key, None)
             if (older := recent.pop(key, None)) is not None:
                 self._recent_bytes -= ENTRY_BYTES + len(older)
             elif key.startswith(_FILTERED):

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import structlog
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from prometheus_client import CollectorRegistry, ProcessCollector
 from structlog.testing import capture_logs
 
@@ -62,6 +63,8 @@ def test_a_vote_key_signs_what_its_public_half_verifies(
     signer = FileVoteSigner(NodeId(3), path, password)
     assert (signer.node, signer.public_key) == (3, public_key)
     assert verify_vote(public_key, b"message", signer.sign(b"message"))
+    openssl = load_pem_private_key(path.read_bytes(), password)
+    assert signer.sign(b"message") == openssl.sign(b"message")
     assert path.stat().st_mode & 0o777 == 0o600
 
 

@@ -37,3 +37,26 @@ def test_only_existing_records_are_read_and_few_stay_in_memory(
     state_map.commit(state_map.layer(None, {sha256(key).digest(): None for key in gone}))
     records.update(gone)
     assert not any(map(records.get, values))
+
+
+def test_a_repeated_lookup_costs_one_read_and_sees_every_change() -> None:
+    key, stored, reads, state_map = b"due/1", {}, [], StateMap()
+
+    def row(name: bytes) -> bytes:
+        reads.append(name)
+        return stored[name]
+
+    records = Records(row, state_map)
+    assert records.get(key) is None
+    for value in (b"first", b"second", None, b"third"):
+        stored[schema.RECORD + key] = value
+        leaf = None if value is None else sha256(value).digest()
+        state_map.commit(state_map.layer(None, {sha256(key).digest(): leaf}))
+        records.update({key: value})
+        assert [records.get(key), records.get(key)] == [value, value]
+    assert len(reads) == 3
+
+    for number in range(module.READ_MAX):
+        records.get(b"absent/%d" % number)
+    assert records.get(key) == b"third"
+    assert len(reads) == 4
