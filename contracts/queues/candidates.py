@@ -50,6 +50,10 @@ def share_out(
     Also returns how many rounds it takes until every payment has been a candidate.
     """
     count = len(queues)
+    if 0 < candidates_max < count:
+        # Not every debtor can have a candidate, so they take turns.
+        turn = sorted((round_ * candidates_max + at) % count for at in range(candidates_max))
+        return [queues[at][0] for at in turn], -(-count // candidates_max)
     parts: list[Sequence[QueueEntry]] = [()] * count
     rounds, left = 1, candidates_max
     by_length = sorted(range(count), key=lambda at: (len(queues[at]), (at - round_) % count))

@@ -56,6 +56,8 @@ class NettingPass:
         self.steps = self.reading.steps
         self._checks_left = 0
         """How many more overdue or re-keyed payments of the current bank the pass can check."""
+        self._stopped: set[bytes] = set()
+        """The debtors that a restriction keeps from paying. A credit can cover a blocked amount."""
         self.has_backlog = False
         """Whether it has left such payments to a later pass."""
         self.settled = 0
@@ -95,7 +97,8 @@ class NettingPass:
         for at in sorted(found, key=lambda at: at not in certain):
             entry, digest = entries[at], found[at].record.digest
             if self._working.controls.admit([self._credit(entry)], digest):
-                self.is_final &= at in certain or entry.creditor not in places
+                may_release = entry.creditor in places or entry.creditor in self._stopped
+                self.is_final &= at in certain or not may_release
             else:
                 invariant(at not in certain, "a payee refused a credit that netting counted on")
                 self._reject(found.pop(at), Cause.FUNDED, RejectReason.DECLINED)
@@ -148,7 +151,9 @@ class NettingPass:
                 if entry.from_ms <= due_ms:
                     due.append(entry)
             balance_minor = self._account(name).balance(self._asset)
-            if due and not is_debit_stopped(working, name, self._asset, balance_minor, False):
+            if due and is_debit_stopped(working, name, self._asset, balance_minor, False):
+                self._stopped.add(name)
+            elif due:
                 queues.append(due)
         return queues
 

@@ -25,7 +25,7 @@ from tallystick.network.proofs.queue_records import (
     netting_key,
     queue_key,
 )
-from tallystick.network.wire.transactions import Restrict, Seize
+from tallystick.network.wire.transactions import Change, ChangePolicy, Restrict, Seize
 
 STEPS_MIN: Final = 4_000
 """The least budget of a pass, so that a full queue can be read whatever `block_work_max` is."""
@@ -44,7 +44,8 @@ Otherwise a bank could force a full pass in every block by letting one cent sett
 REWRITE_STEPS: Final = 6
 """What each payment in a queue that is written back adds to a pass's duration."""
 
-_RESTRICTING: Final = frozenset((Restrict, Seize))
+_CONTROLLING: Final = frozenset((Change, ChangePolicy, Restrict, Seize))
+"""The transaction types that can lift a restriction, or change the rows that apply to a payee."""
 
 
 def steps_max_of(block: BlockInput) -> int:
@@ -58,9 +59,9 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     if listed is None and not working.queues.changed:
         return []
     stored = () if listed is None else QUEUED_ASSETS.decode_own(listed).assets
-    restricts = not _RESTRICTING.isdisjoint([type(each.transaction) for each in block.transactions])
+    controls = not _CONTROLLING.isdisjoint([type(each.transaction) for each in block.transactions])
     records = {
-        asset: _observe(working, asset, restricts)
+        asset: _observe(working, asset, controls)
         for asset in sorted({*stored, *working.queues.changed})
     }
     reports, assets = [], _assets_to_pass(working, records)
@@ -74,7 +75,7 @@ def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     return reports
 
 
-def _observe(working: WorkingSet, asset: str, restricts: bool) -> NettingRecord:
+def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
     value, now_ms = working.record(netting_key(asset)), working.time_ms
     if value is None:
@@ -85,7 +86,7 @@ def _observe(working: WorkingSet, asset: str, restricts: bool) -> NettingRecord:
         record = netting_record_in(value)
     if asset in working.queues.changed:
         record = _summarized(working, asset, record, working.queues.changed[asset])
-    elif not restricts and not any(
+    elif not changes_controls and not any(
         row.wake_ms <= now_ms or _has_changed(working, row.account, asset) for row in record.debtors
     ):
         return record

@@ -113,7 +113,7 @@ const TABLE = [
   [244n, "AFTER_INTERBANK_CUTOFF", true, "The interbank cut-off of the business day has passed. Pay again on the next business day."],
   [245n, "BUSINESS_DAY_CLOSED", true, "No business day is open for this asset. Pay again after the opening, or give an earliest time within a business day."],
   [246n, "UNSETTLED_AT_CLOSE", true, "The payment was still queued when the business day closed. No money moved."],
-  [247n, "CALENDAR_CONFLICT", true, "The change conflicts with the asset's calendar. A day that is open can only be extended, a day that has closed cannot be changed, and days cannot overlap."],
+  [247n, "CALENDAR_CONFLICT", true, "The change conflicts with the asset's calendar. A day that is open can only be extended, a day that has closed cannot be changed, and days cannot overlap or last more than 14 days."],
   [248n, "AWAITING_EARLIEST_TIME", true, "The payment is queued until its earliest settlement time."],
   [249n, "BEHIND_IN_QUEUE", true, "The payment is queued behind an urgent or high-priority payment of the same account."],
   [250n, "NOT_A_SETTLEMENT_ACCOUNT", true, "Only a bank's root account or settlement account can send a payment with an earliest time."],

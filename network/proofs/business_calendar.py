@@ -23,6 +23,7 @@ CALENDAR: Final = b"calendar/"
 
 _DIGEST: Final = Tag(b"tallystick/calendar")
 _CLOSE: Final = attrgetter("close_ms")
+_OPEN_MS_MAX: Final = bounds.OPEN_DAYS_MAX * 86_400_000
 
 
 class Phase(Enum):
@@ -116,11 +117,18 @@ def with_days(
     if days and not coming:
         return None
     new = tuple(day for day in coming if day not in current)
+    if any(is_too_long(day, time_ms) for day in new):
+        return None
     if kept and new and (new[0].date <= kept[-1].date or new[0].open_ms < kept[-1].close_ms):
         return None
     continues = calendar.day_at(time_ms) is not None or not new
     from_ms = calendar.from_ms if continues else new[0].open_ms
     return replace(calendar, from_ms=from_ms, days=kept + new)
+
+
+def is_too_long(day: BusinessDay, time_ms: int) -> bool:
+    """Return whether a day that is set at `time_ms` would stay open for longer than allowed."""
+    return day.close_ms - max(day.open_ms, time_ms) > _OPEN_MS_MAX
 
 
 def with_extension(

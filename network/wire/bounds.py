@@ -63,6 +63,12 @@ CALENDAR_DAYS_MAX = 128
 CLOSE_OFFSET_DAYS_MAX = 7
 """How far from its date a business day can close. It catches instants in the wrong unit."""
 
+OPEN_DAYS_MAX = 14
+"""The most days for which a new business day can stay open: a long holiday and its weekends.
+
+An open day cannot be shortened, so one mistyped year would otherwise block an asset's calendar.
+"""
+
 LIMIT_ROWS_MAX = 8
 """The maximum limit rows in one set. An account has a set from the network, its bank and itself."""
 

@@ -470,7 +470,8 @@ class RejectReason(ReasonFields):
         247,
         "CALENDAR_CONFLICT",
         "The change conflicts with the asset's calendar. A day that is open can only be extended, "
-        "a day that has closed cannot be changed, and days cannot overlap.",
+        "a day that has closed cannot be changed, and days cannot overlap or last more than 14 "
+        "days.",
     )
     AWAITING_EARLIEST_TIME = outcome(
         248, "AWAITING_EARLIEST_TIME", "The payment is queued until its earliest settlement time."

@@ -9,6 +9,7 @@ from typing import Final, Literal, TypeAlias
 from tallystick.network.proofs.business_calendar import (
     CalendarRecord,
     calendar_digest,
+    is_too_long,
     with_days,
     with_extension,
 )
@@ -100,6 +101,11 @@ def calendar_conflict(
         return None
     if days[-1].close_ms <= now_ms:
         return f"every day has already closed; the last is {date_of(days[-1].date)}"
+    if long := next((day for day in days if is_too_long(day, now_ms)), None):
+        return (
+            f"business day {date_of(long.date)} would stay open for more than "
+            f"{bounds.OPEN_DAYS_MAX} days; check its opening and its close"
+        )
     latest = [day for day in current.days if day.open_ms <= now_ms][-1]
     return (
         f"business day {date_of(latest.date)} has already opened, so it can only be extended; "

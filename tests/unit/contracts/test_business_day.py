@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.business_calendar import Phase, with_extension
+from tallystick.network.proofs.business_calendar import NO_CALENDAR, Phase, with_extension
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
@@ -13,6 +13,7 @@ from tallystick.network.wire.transactions import ExtendDay, ReplaceKeys
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.field_checks import field_fault
 from tallystick.network.wire.transactions.queues import BusinessDay
+from tallystick.wallet.core.queue_builder import calendar_conflict
 from tests.unit.contracts.banks import Banks, business_day
 from tests.unit.contracts.ledger import HOUR_MS, key_of, reason_of, signed_by
 
@@ -69,6 +70,18 @@ def test_a_change_keeps_the_open_day_and_cannot_reopen_a_closed_one() -> None:
     assert banks.calendar().phase_at(banks.ledger.time_ms) is Phase.CLOSED
     banks.play(banks.sets_calendar())
     assert banks.calendar().phase_at(banks.ledger.time_ms) is Phase.CONTINUOUS
+
+
+def test_one_key_cannot_open_a_day_that_would_take_months_to_close() -> None:
+    """An open day cannot be shortened, and no later day can be set until it has closed."""
+    banks, far = Banks([]), business_day(400)
+    endless = replace(far, open_ms=1)
+    assert reason_of(banks.play(banks.sets_calendar(endless))[0]) is RejectReason.CALENDAR_CONFLICT
+    assert "14 days" in (calendar_conflict(NO_CALENDAR, (endless,), banks.ledger.time_ms) or "")
+    longest = replace(far, open_ms=far.close_ms - 14 * 24 * HOUR_MS)
+    for day, is_set in ((replace(longest, open_ms=longest.open_ms - 1), False), (longest, True)):
+        banks.play(banks.sets_calendar(day))
+        assert (day in banks.calendar().days) is is_set
 
 
 def extension(banks: Banks, day: BusinessDay, *signers: str, **later: int) -> ExtendDay:

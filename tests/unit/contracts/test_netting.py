@@ -192,3 +192,14 @@ def test_one_asset_is_netted_per_block_and_an_unchanged_queue_is_left_alone() ->
     assert banks.passes
     banks.play(banks.funds(1, 5), banks.funds(0, 5, "EUR"))
     assert not banks.passes
+
+
+def test_debtors_take_turns_if_a_pass_has_fewer_candidates_than_debtors() -> None:
+    banks = Banks([0] * 6, block_transactions_max=2)
+    for bank in range(1, 6):
+        banks.play(banks.pays(bank, 0, 9), banks.pays(bank, 0, 9))
+    banks.play(short := banks.pays(0, 1, 5))
+    settled = banks.settled_by(banks.funds(0, 5))
+    while banks.passes:
+        settled += banks.settled_by()
+    assert settled == [short.id]

@@ -202,3 +202,23 @@ def test_empty_queues_cost_one_record_read(monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr(banks.ledger, "record", record)
         banks.play(banks.ledger.pays(banks.roots[0], banks.roots[1], 1, "bank 0"))
     assert sorted(reads[6]) == sorted([*reads[5], b"queues"])
+
+
+def test_a_netted_credit_that_covers_a_blocked_amount_releases_the_payees_queue() -> None:
+    s = Queueing(6)
+    block = s.restrict(s.birch, s.bob, RestrictionFlag.BLOCK_AMOUNT, amount_minor=LARGE)
+    waiting, cover = s.queue(s.bob, s.carol, LARGE), s.queue(s.alice, s.bob, 2 * LARGE)
+    s.expect((waiting, UNFUNDED), (cover, UNFUNDED), block)
+    s.run(s.issue(s.alice, 2 * LARGE))
+    s.run()
+    assert s.ends(cover, waiting) == ["SETTLED", "SETTLED"]
+
+
+def test_raising_a_payees_limit_releases_the_gridlock_that_it_caused() -> None:
+    s = Queueing(6)
+    ring = s.queue(s.alice, s.bob, LARGE), s.queue(s.bob, s.alice, LARGE)
+    s.run(s.limits(s.birch, row("received_amount", 1), holder=s.bob), *ring)
+    s.run()
+    assert s.ends(*ring) == [None, None]
+    s.expect(s.limits(s.birch, row("received_amount", LARGE), holder=s.bob))
+    assert s.ends(*ring) == ["SETTLED", "SETTLED"]

@@ -145,6 +145,7 @@ def test_level_6_keeps_its_costs_and_limits() -> None:
     assert [work_of(each) for each in (reordering, calendar, extension)] == [46, 48, 46]
     assert (bounds.QUEUE_PAYMENTS_MAX, bounds.CLOSE_OFFSET_DAYS_MAX) == (1_000, 7)
     assert (bounds.BANK_QUEUED_MAX, bounds.QUEUE_ACCOUNTS_MAX) == (4_000, 4)
+    assert bounds.OPEN_DAYS_MAX == 14
     pauses = schedule.IDLE_PAUSE_MS, schedule.PAUSE_MS_MAX, schedule.STEPS_PER_PAUSE_MS
     assert (*pauses, schedule.REWRITE_STEPS, schedule.STEPS_MIN) == (1_000, 2_000, 100, 6, 4_000)
     assert (netting.STEPS_PER_PAYMENT, netting.SEARCH_PAYMENTS_MAX) == (12, 32)
