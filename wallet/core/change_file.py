@@ -225,7 +225,8 @@ def _plain_line(line: str) -> str:
     """Replace typographic quotes in a line with ASCII quotes, and quote an unquoted amount."""
     number = _NUMBER.fullmatch(line)
     if number is not None:
-        return f'{number[1]}"{number[2].strip()}"{number[3]}'
+        before, after = (each.translate(_QUOTES) for each in (number[1], number[3]))
+        return f'{before}"{number[2].strip()}"{after}'
     return line.translate(_QUOTES)
 
 

@@ -6,7 +6,9 @@ Error messages never quote a file's content, because it names people.
 import codecs
 import csv
 import io
+import re
 from collections.abc import Iterable, Iterator
+from datetime import date
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +19,9 @@ FILE_BYTES_MAX: Final = 256 * 2**20
 FIELD_CHARACTERS_MAX: Final = 2**24
 """Maximum length of a CSV field. All aliases or sanctions of an entry can share one field."""
 _DOS_END_OF_FILE: Final = "\x1a"
+_OTHER_SEPARATOR: Final = re.compile(r'(?i)sep=|"?\w+"?[;\t]')
+"""The start of a file that a spreadsheet has saved with semicolons or tabs."""
+_AS_PUBLISHED: Final = "import the file as published, without saving it in a spreadsheet"
 
 
 class DamagedList(OperationalError):
@@ -40,24 +45,38 @@ def read_bytes(path: Path) -> bytes:
 
 
 def csv_rows(path: Path, fallback_encoding: str | None = None) -> Iterator[tuple[int, list[str]]]:
-    """Yield each row of a CSV file with the line on which it starts, skipping empty lines.
+    """Yield each row of a CSV file with the line on which it starts, skipping empty rows.
 
     `fallback_encoding` is tried if the file is not UTF-8.
     """
     text = _decode(path, read_bytes(path), fallback_encoding).rstrip(f"\r\n{_DOS_END_OF_FILE}")
     if text.lstrip().startswith("<"):
         raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
+    if _OTHER_SEPARATOR.match(text):
+        raise DamagedList(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
     if (at := text.find("\0")) >= 0:
         raise DamagedList(path, text.count("\n", 0, at) + 1, "the line contains a NUL byte")
     csv.field_size_limit(max(csv.field_size_limit(), FIELD_CHARACTERS_MAX))
     reader, line = csv.reader(io.StringIO(text, newline=""), strict=True), 1
     try:
         for row in reader:
-            if row:
+            if any(map(str.strip, row)):
                 yield line, row
             line = reader.line_num + 1
     except csv.Error as error:
         raise DamagedList(path, line, f"the row is not valid CSV ({error})") from None
+
+
+def publication_date(path: Path, line: int, field: str, text: str) -> str:
+    """Return the date of an ISO 8601 timestamp, or "" if the text is empty.
+
+    Any other format raises `DamagedList`, because dates are compared to refuse an older list.
+    """
+    try:
+        return text.strip() and date.fromisoformat(text.strip()[:10]).isoformat()
+    except ValueError:
+        problem = f"{field} is not a date such as 2027-03-31; {_AS_PUBLISHED}"
+        raise DamagedList(path, line, problem) from None
 
 
 def distinct(values: Iterable[str], without: Iterable[str] = ()) -> tuple[str, ...]:

@@ -11,7 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, EntryKind, ListEntry, SanctionsList
-from tallystick.services.fraud.screening.list_files import DamagedList, csv_rows, distinct
+from tallystick.services.fraud.screening.list_files import (
+    DamagedList,
+    csv_rows,
+    distinct,
+    publication_date,
+)
 
 REQUIRED_COLUMNS: Final = ("id", "schema", "name", "aliases")
 _KINDS: Final[Mapping[str, EntryKind]] = {
@@ -35,7 +40,7 @@ def read_opensanctions(path: Path) -> SanctionsList:
     """
     rows = csv_rows(path)
     line, header = next(rows, (1, list[str]()))
-    header = [each.strip().lower() for each in header]
+    header = ["_".join(each.lower().split()) for each in header]
     if missing := [each for each in REQUIRED_COLUMNS if each not in header]:
         problem = (
             f"the header lacks the columns {', '.join(missing)}; expected the comma-separated "
@@ -53,7 +58,8 @@ def read_opensanctions(path: Path) -> SanctionsList:
             raise DamagedList(path, line, f"the entry has no {'name' if entry.id else 'id'}")
         if entries.setdefault(entry.id, entry) is not entry:
             raise DamagedList(path, line, "the entry's id appears twice")
-        published = max(published, fields.get("last_seen", "")[:10])
+        last_seen = publication_date(path, line, "last_seen", fields.get("last_seen", ""))
+        published = max(published, last_seen)
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
     return SanctionsList(tuple(entries.values()), published)

@@ -7,7 +7,12 @@ from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
-from tallystick.services.fraud.screening.list_files import DamagedList, distinct, read_bytes
+from tallystick.services.fraud.screening.list_files import (
+    DamagedList,
+    distinct,
+    publication_date,
+    read_bytes,
+)
 
 _NAME_PARTS: Final = ("FIRST_NAME", "SECOND_NAME", "THIRD_NAME", "FOURTH_NAME")
 _ADDRESS_PARTS: Final = ("STREET", "CITY", "STATE_PROVINCE", "COUNTRY")
@@ -35,7 +40,9 @@ def read_united_nations(path: Path) -> SanctionsList:
             raise DamagedList(path, line, f"entry {entry.id} appears twice")
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
-    return SanctionsList(tuple(entries.values()), root.get("dateGenerated", "")[:10])
+    line, generated = int(root.attrib[_LINE]), root.get("dateGenerated", "")
+    published = publication_date(path, line, "dateGenerated", generated)
+    return SanctionsList(tuple(entries.values()), published)
 
 
 def _parse(path: Path) -> Element:

@@ -224,6 +224,7 @@ def test_thresholds_are_written_in_human_units(written, threshold):
 def test_a_file_saved_by_a_windows_editor_or_a_word_processor_has_the_same_rules():
     assert parse_rules(STARTER.replace("\n", "\r\n").encode("utf-16"), "", {}) == parsed(STARTER)
     assert parsed(STARTER.replace('"fan-in"', "“fan-in”")) == parsed(STARTER)
+    assert parsed(STARTER.replace("bank = ", "bank =\u00a0")) == parsed(STARTER)
 
 
 @pytest.mark.parametrize(

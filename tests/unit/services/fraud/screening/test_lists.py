@@ -63,6 +63,10 @@ def test_ofac_files_are_joined_and_remarks_continue_in_the_comments(tmp_path, en
         ({"ALT": ""}, "ALT.CSV: the file is empty"),
         ({"SDN": OFAC["SDN.CSV"][:-12]}, "SDN.CSV, line 2: the row is not valid CSV"),
         ({"SDN": OFAC["SDN.CSV"].replace("\n9,", "\n7,")}, "line 2: entry 7 appears twice"),
+        (
+            {"ALT": '7;1;aka;"VARNICK, Oscar";-0- '},
+            "line 1: the columns are not separated by commas",
+        ),
         ({"SDN": "<html>Access denied</html>"}, "line 1: the file is a web page"),
     ],
 )
@@ -90,6 +94,8 @@ def test_opensanctions_fields_hold_quoted_lists(tmp_path):
     assert (bank.name, bank.aliases) == ("Brineholm Bank", ("BHB Trust", "Brine; Holm"))
     assert (bank.identifiers, person.identifiers) == (("BRINXXAA",), ())
     assert found.published == "2026-03-01"
+    edited = SIMPLE.replace("last_seen", "Last Seen") + "  \n,,,,,,\n"
+    assert READERS["opensanctions"](written(tmp_path, edited)) == found
 
 
 @pytest.mark.parametrize(
@@ -98,6 +104,11 @@ def test_opensanctions_fields_hold_quoted_lists(tmp_path):
         ("un", UN[:-30], "line 7: the XML is malformed"),
         ("un", UN.replace("XXi.1", ""), "line 3: the INDIVIDUAL has no REFERENCE_NUMBER"),
         ("un", UN.replace("?>", "?><!DOCTYPE a>"), "line 1: the file has a DOCTYPE"),
+        ("un", UN.replace("2026-02-27", "27.02.2026"), "line 2: dateGenerated is not a date"),
+        ("opensanctions", SIMPLE.replace("2026-02-01T06:00:00", "46054.25"), "line 4: last_seen"),
+        ("opensanctions", SIMPLE.replace("2026-03-01T", "3/1/2026 "), "line 2: last_seen is not"),
+        ("opensanctions", SIMPLE.replace('","', '"\t"'), "not separated by commas"),
+        ("opensanctions", "sep=,\n" + SIMPLE, "without saving it in a spreadsheet"),
         ("un", "<sdnList/>", "this is not the UN list"),
         ("un", "<CONSOLIDATED_LIST/>", "no entries"),
         ("opensanctions", SIMPLE + '"NK-3","Person"', "line 5: expected 7 columns, found 2"),
