@@ -63,6 +63,15 @@ Ledger = Annotated[
         "dispositions.",
     ),
 ]
+Features = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=2,
+        help="Version of the features; 2 is recommended. The default is 2 with --history, or if "
+        "fraud.toml sets `thresholds` or `customers`, and otherwise 1.",
+    ),
+]
 
 DEFAULT_CONFIG = Path("fraud.toml")
 
@@ -130,7 +139,7 @@ def train(
         int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic towns.")
     ] = 0,
     as_json: Json = False,
-    features: Annotated[int, typer.Option(min=1, max=2, help="Version of the features.")] = 2,
+    features: Features = None,
     history: files.History = None,
     columns: files.Columns = None,
     asset: files.Asset = "",
@@ -157,9 +166,11 @@ def train(
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
         size = DatasetSize(days, people, towns)
+        # An earlier release had only version 1, and its commands must give the same scores.
+        version = features or (2 if history or settings.thresholds or settings.customers else 1)
         real = _real_examples(settings, ledger, history, options, before)
-        examples, source = training_data(None if no_synthetic else size, seed, features, *real)
-        model = make_model(settings.models, examples, source, size, features)
+        examples, source = training_data(None if no_synthetic else size, seed, version, *real)
+        model = make_model(settings.models, examples, source, size, version)
         now = decide(
             settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
         )
@@ -167,13 +178,15 @@ def train(
         fail(as_json, error_text(error))
     print_result(
         as_json,
-        _document(now) | {"model": model},
+        _document(now) | {"model": model, "features": version},
         f"{model}: trained by {name}",
         f"Training data: {source}.",
         f"Model card: {settings.models / model / 'card.md'}",
         f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
         "--keystore FILE",
     )
+    if features is None and version == 1 and not as_json:
+        typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
 
 
 def _real_examples(

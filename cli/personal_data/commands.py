@@ -90,12 +90,14 @@ def export(
             account["payments"] = [payment_document(line) for line in lines]
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
-        done: dict[str, object] = {"file": str(output), "bytes": len(content)}
+        hold = None if known.hold is None else known.hold[0]
+        done: dict[str, object] = {"file": str(output), "bytes": len(content), "legal_hold": hold}
         print_result(
             as_json,
             done,
             f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
             "person has received it",
+            *([] if hold is None else [f"The file does not mention the legal hold: {hold}"]),
         )
 
     run_with_books(config, as_json, work)

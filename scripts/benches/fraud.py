@@ -160,7 +160,7 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         network.raise_level()
         rule(True, ROLE.format(account=network.set_up_service()))
         say("training and approving a model")
-        model = network.said("fraud", "train", *by("anna"))["model"]
+        model = network.said("fraud", "train", "--features", "2", *by("anna"))["model"]
         network.said("fraud", "approve", model, *by("ben"))
         network.start(FRAUD)
         network.wait_ready(FRAUD)

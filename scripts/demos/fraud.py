@@ -136,7 +136,7 @@ class FraudDemo:
             "used until a second person has reviewed its model card and approved it.",
         )
         (self.network.folder / "scores.toml").write_text(RULE.format(account=self.network.set_up_service()))  # fmt: skip
-        code, said = self.terminal.run("fraud", "train", *by("anna"))
+        code, said = self.terminal.run("fraud", "train", "--features", "2", *by("anna"))
         if code != 0:
             return self.stage.check(False, "the model could not be trained")
         self.facts["model"] = model = said.split(":")[0][:12]

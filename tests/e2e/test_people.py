@@ -1,6 +1,7 @@
 """The data subject request guide runs as written: a customer's data is exported and then erased."""
 
 import asyncio
+import json
 import re
 import subprocess
 from collections.abc import Iterator
@@ -79,7 +80,7 @@ def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
     run(hold)
     assert "Amtsgericht" in run(f"{erase} --yes", 1)
     assert "Amtsgericht" in run(show)
-    run(export)
+    assert "Amtsgericht" in json.loads(run(f"{export} --json"))["legal_hold"]
     assert not re.search("Amtsgericht|legal hold", (net.folder / "erika.json").read_text())
     (net.folder / "erika.json").unlink()
     run(free)

@@ -46,6 +46,8 @@ def test_a_model_is_made_read_approved_by_somebody_else_and_taken_back(office: P
     made = run(office, "train", *SMALL, "--towns", "2", "--json", by="anna")
     assert made.exit_code == 0, made.output
     name = json.loads(made.stdout)["model"]
+    about = json.loads((office / "models" / name / "about.json").read_text())
+    assert about["features"] == 1  # as in the release that had no other version
     card = (office / "models" / name / "card.md").read_text()
     assert "rules alone" in card
     assert "model-labelled" in card

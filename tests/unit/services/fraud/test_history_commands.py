@@ -35,6 +35,8 @@ def test_a_model_trained_on_earlier_payments_finds_the_fraud_in_later_ones(offic
     small = ("--days", "8", "--people", "100", "--towns", "1", "--no-synthetic")
     made = run(office, "train", *file, *small, "--before", "2027-01-21", by="anna")
     assert "2880 payments from a history file, 144 of them labelled as fraud." in made.output
+    (about,) = (office / "models").glob("*/about.json")
+    assert json.loads(about.read_text())["features"] == 2
     later = ("--since", "21.01.2027", "--alerts", "5", "--json")
     found = json.loads(run(office, "evaluate", made.stdout[:12], *file, *later).stdout)
     assert found["model"] == {
