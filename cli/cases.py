@@ -1,6 +1,7 @@
 """The `tallystick cases` commands: verify an exported case, and read the access log.
 
-Officers work on cases in the web pages and the API, where the access log records who they are.
+Officers work on cases in the web pages, the API and `tallystick hits`, where the access log records
+who they are.
 """
 
 from dataclasses import asdict

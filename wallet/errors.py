@@ -245,6 +245,13 @@ class RefundTooLarge(NotSent):
         self.refundable = refundable
 
 
+class DecisionUnknown(WalletError):
+    """A decision on a screening hit was sent without a response. It may have been recorded."""
+
+    code = "DECISION_UNKNOWN"
+    hint = "Read the hit again to see whether the decision was recorded."
+
+
 class OutcomeUnknown(WalletError):
     """The transaction may have been submitted, but its final outcome is not known yet. Never pay
     again with a different id.

@@ -32,6 +32,7 @@ from tallystick.wallet.cli import (
     evidence,
     governance,
     history,
+    hits,
     holds,
     instructions,
     iso,
@@ -60,6 +61,7 @@ def mount(app: typer.Typer) -> None:
     app.add_typer(checkpoints.app, name="checkpoint")
     app.add_typer(holds.app, name="waiting")
     app.add_typer(controls.app, name="controls")
+    app.add_typer(hits.app, name="hits")
     app.add_typer(iso.app, name="iso")
     app.add_typer(payees.app, name="payees")
     app.add_typer(deals.app, name="deal")

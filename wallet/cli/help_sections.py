@@ -13,7 +13,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
         "authorize", "capture", "void", "authorizations", "split", "deal",
     ),
     "Treasury": ("queue", "calendar", "liquidity"),
-    "Compliance": ("waiting", "controls", "rules", "fraud", "cases", "people"),
+    "Compliance": ("waiting", "controls", "rules", "fraud", "hits", "cases", "people"),
     "Governance": ("change", "issue", "redeem", "members"),
     "Node operators": ("network", "node", "observer", "status", "why-stalled", "doctor", "ledger"),
     "Services and integrations": ("books", "iso", "relay", "web3"),

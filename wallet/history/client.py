@@ -22,6 +22,7 @@ from tallystick.wallet.history.limit_replay import LimitReplay, replay
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
+from tallystick.wallet.history.screening_hits import ScreeningHits
 from tallystick.wallet.history.statement_download import save
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.books_shards import ShardedEndpoints, books_endpoints
@@ -91,6 +92,8 @@ class BooksClient:
         """The bank's payee directory, which maps names, IBANs and account numbers to ledger
         accounts.
         """
+        self.hits = ScreeningHits(self._endpoints)
+        """The sanctions screening hits in the bank's compliance cases."""
         self.control_history = ControlHistory(self._endpoints)
         self._checker = checker
         self.orders = Orders()

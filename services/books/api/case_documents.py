@@ -67,6 +67,7 @@ def _alert(alert: AlertView) -> dict[str, Any]:
         "reasons": list(details.reasons),
         "facts": [{"label": label, "value": value} for label, value in details.facts],
         "screened_name": details.screened_name or None,
+        "hit": details.hit or None,
         "hit_state": alert.hit_state,
         "payment": None if alert.payment is None else payment_document(alert.payment),
         "ended": None if alert.ended is None else payment_document(alert.ended),

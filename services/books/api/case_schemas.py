@@ -68,6 +68,8 @@ class CaseAlert(Model):
     reasons: list[str]
     facts: list[CaseAlertFact]
     screened_name: str | None
+    hit: Hex | None
+    """The id of the sanctions hit. Each payment that a hit stops raises another alert."""
     hit_state: Literal["open", "cleared", "confirmed"] | None
     payment: Payment | None
     ended: Payment | None

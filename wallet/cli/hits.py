@@ -1,0 +1,195 @@
+"""The `tallystick hits` commands, with which a compliance officer reviews sanctions screening hits.
+
+They use the books service's API with the officer's own token, so the permissions and the access log
+are those of the case pages.
+"""
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from tallystick.network.wire.text_checks import plain
+from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.options import Json, Reader
+from tallystick.wallet.cli.output import (
+    NOT_FINAL,
+    escape_controls,
+    fail,
+    moment,
+    reporting_errors,
+    show_json,
+    show_pairs,
+    show_table,
+)
+from tallystick.wallet.cli.wallet_factory import WalletOptions
+from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound
+
+if TYPE_CHECKING:
+    from tallystick.wallet.client import Wallet
+    from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
+
+ID_SHOWN: Final = 12
+"""Number of hex digits of a hit's id that tables show."""
+ID_TYPED_MIN: Final = 6
+"""Shortest accepted prefix of an id, so that a typing error does not select another hit."""
+_CONSEQUENCES: Final = {
+    "cleared": "New payments of this party proceed. An amount that is already blocked must still "
+    "be released",
+    "confirmed": "Payments of this party continue to be stopped. An amount that is already blocked "
+    "can now be seized",
+}
+
+app = typer.Typer(no_args_is_help=True, help="Review, clear and confirm sanctions screening hits.")
+
+Case = Annotated[int, typer.Argument(min=1, max=999_999_999, help="The case's number.")]
+Hit = Annotated[str, typer.Argument(help="The hit's id, as shown by `tallystick hits list`.")]
+Reason = Annotated[
+    str, typer.Option("--reason", help="Your reason, which is kept in the case's history.")
+]
+Reverse = Annotated[
+    bool, typer.Option("--reverse", help="Reverse an earlier decision on this hit.")
+]
+
+
+@app.command("list")
+@grouped
+def list_(
+    *,
+    decided: Annotated[
+        bool, typer.Option("--all", help="Include decided hits and closed cases.")
+    ] = False,
+    limit: Annotated[int, typer.Option(min=1, max=10_000, help="Maximum number of hits.")] = 100,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """List your bank's open hits, earliest deadline first.
+
+    Your token needs the scopes compliance and read:own.
+    """
+    with reporting_errors(json):
+        found = reader.run(
+            lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
+        )
+        hits, has_more = found[:limit], len(found) > limit
+        if json:
+            show_json({"hits": hits, "more": has_more})
+        elif not hits:
+            typer.echo("no hits" if decided else "no open hits")
+        else:
+            show_table(("case", "hit", "state", "deadline", "lists", "name"), [*map(_row, hits)])
+            if has_more:
+                typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
+
+
+@app.command()
+@grouped
+def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
+    """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
+    with reporting_errors(json):
+        found = reader.run(lambda wallet: _find(wallet, case, hit), key=False)
+        if json:
+            show_json(found)
+            return
+        show_pairs(
+            {
+                "hit": found.id,
+                "case": found.case,
+                "state": found.state,
+                "name": found.screened_name,
+                "account": found.account,
+                "raised": moment(found.raised_ms),
+                "deadline": moment(found.deadline_ms),
+                "alerts": len(found.alerts),
+            }
+        )
+        decisions = (
+            f"{moment(each.time_ms)}  {each.state} by {each.officer}: {each.reason}"
+            for each in found.decisions
+        )
+        facts = (f"{each.label}: {each.value}" for each in found.facts)
+        for line in ("", *found.reasons, *facts, *decisions):
+            typer.echo(escape_controls(line))
+
+
+@app.command()
+@grouped
+def clear(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    reverse: Reverse = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Clear a hit as a false positive. The party's new payments then proceed."""
+    _decide(reader, (case, hit), "cleared", reason, reverse, json)
+
+
+@app.command()
+@grouped
+def confirm(
+    case: Case,
+    hit: Hit,
+    *,
+    reason: Reason,
+    reverse: Reverse = False,
+    reader: Reader,
+    json: Json = False,
+) -> None:
+    """Confirm a hit as a true match. The party's payments continue to be stopped."""
+    _decide(reader, (case, hit), "confirmed", reason, reverse, json)
+
+
+def _decide(
+    reader: WalletOptions,
+    named: tuple[int, str],
+    state: "HitState",
+    reason: str,
+    reverse: bool,
+    json: bool,
+) -> None:
+    async def call(wallet: "Wallet") -> "ScreeningHit":
+        found, hits = await _find(wallet, *named), wallet.books.hits
+        if found.state not in ("open", state) and not reverse:
+            raise BadFile(
+                f"the hit is already {found.state}",
+                hint="Nothing was changed. Pass --reverse to reverse that decision.",
+            )
+        await (hits.clear if state == "cleared" else hits.confirm)(found, reason)
+        return found
+
+    with reporting_errors(json):
+        if not plain(reason).strip():
+            raise BadFile("--reason is empty", hint="State the reason for your decision.")
+        try:
+            hit = reader.run(call, key=False)
+        except DecisionUnknown as error:
+            fail(error, json, NOT_FINAL)
+        if json:
+            show_json({"case": hit.case, "hit": hit.id, "state": state})
+            return
+        typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
+        typer.echo(
+            f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
+        )
+
+
+async def _find(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
+    """Return the case's only hit whose id starts with `text`."""
+    prefix = text.strip().lower().removeprefix("0x")
+    hint = "Copy the case's number and the hit's id from `tallystick hits list --all`."
+    if len(prefix) < ID_TYPED_MIN:
+        raise BadFile(f"a hit's id must have at least {ID_TYPED_MIN} hex digits", hint=hint)
+    found = [each for each in await wallet.books.hits.in_case(case) if each.id.startswith(prefix)]
+    if not found:
+        raise NotFound(f"case {case} has no hit {text!r}", hint=hint)
+    if len(found) > 1:
+        several = ", ".join(each.id for each in found)
+        raise BadFile(f"{text!r} matches several hits: {several}", hint="Give the whole id.")
+    return found[0]
+
+
+def _row(hit: "ScreeningHit") -> list[object]:
+    deadline = moment(hit.deadline_ms)[:16]
+    return [hit.case, hit.id[:ID_SHOWN], hit.state, deadline, hit.lists, hit.screened_name or ""]

@@ -1,0 +1,270 @@
+"""Client for the sanctions screening hits in a bank's compliance cases.
+
+It uses the case routes of the books service, which check the permissions, require a reason for each
+decision and write the access log.
+"""
+
+from typing import Final, Literal, TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+from msgspec import Struct
+
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.errors import (
+    BadFile,
+    DecisionUnknown,
+    NotAccepted,
+    NotFound,
+    Unreachable,
+    Untrusted,
+    WalletError,
+)
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
+from tallystick.wallet.transport.responses import HexText, problem_of
+
+T = TypeVar("T")
+HitState = Literal["open", "cleared", "confirmed"]
+
+ANSWER_S: Final = 30.0
+"""Request timeout in seconds, long enough for a case with 1,000 alerts."""
+_DECISIONS: Final[dict[str, HitState]] = {"hit_cleared": "cleared", "hit_confirmed": "confirmed"}
+
+
+class HitFact(Struct, frozen=True):
+    """A labelled fact about the screened party or a list entry, such as a date of birth."""
+
+    label: str
+    value: str
+
+
+class HitDecision(Struct, frozen=True):
+    """An officer's decision on a hit, as recorded in the case's history."""
+
+    state: HitState
+    time_ms: int
+    officer: str | None
+    reason: str
+
+
+class ScreeningHit(Struct, frozen=True):
+    """A screened name that matches a sanctions list, as one case shows it.
+
+    A hit that has stopped payments of several customers appears in each of their cases. A decision
+    in one of them applies to all.
+    """
+
+    id: str
+    case: int
+    state: HitState
+    screened_name: str | None
+    lists: str
+    """The names of the matching lists, separated by commas."""
+    raised_ms: int
+    deadline_ms: int
+    """The deadline of the case."""
+    account: str | None
+    """The account of the bank's customer, in hex."""
+    reasons: tuple[str, ...]
+    facts: tuple[HitFact, ...]
+    alerts: tuple[str, ...]
+    """The ids of the hit's alerts in this case, oldest first."""
+    decisions: tuple[HitDecision, ...]
+    """The decisions that were made in this case, oldest first."""
+
+
+class _Alert(Struct, frozen=True):
+    id: HexText
+    title: str
+    raised_ms: int
+    account: HexText | None
+    reasons: tuple[str, ...]
+    facts: tuple[HitFact, ...]
+    screened_name: str | None
+    hit: HexText | None
+    hit_state: HitState | None
+
+
+class _Event(Struct, frozen=True):
+    kind: str
+    time_ms: int
+    author: str | None
+    alert: str
+    text: str
+
+
+class _Case(Struct, frozen=True):
+    number: int
+    deadline_ms: int
+    alerts: tuple[_Alert, ...] = ()
+    history: tuple[_Event, ...] = ()
+
+
+class _Cases(Struct, frozen=True):
+    cases: tuple[_Case, ...]
+    next: str | None
+
+
+class _Changed(Struct, frozen=True):
+    version: int
+
+
+class ScreeningHits:
+    """The hits of the token's bank, available as `wallet.books.hits`.
+
+    The token needs the scopes `compliance` and `read:own`. The access log records each case that
+    is read, and each decision.
+    """
+
+    def __init__(self, books: Endpoints) -> None:
+        self._books = books
+
+    async def listed(self, *, decided: bool = False, limit: int = 100) -> list[ScreeningHit]:
+        """List the open hits.
+
+        Args:
+            decided: Whether to include cleared and confirmed hits, and closed cases.
+            limit: The maximum number of hits.
+
+        Returns:
+            The hits, earliest deadline first. With `decided`, the newest case comes first.
+
+        Raises:
+            BadFile: `network.json` lists no books service.
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
+        query = {"source": "sanctions", "state": "all" if decided else "open"}
+        found: list[ScreeningHit] = []
+        cursors: set[str] = set()
+        while True:
+            page = await self._call(f"/v1/cases?{urlencode(query)}", _Cases)
+            for case in page.cases:
+                found += (
+                    it for it in await self.in_case(case.number) if decided or it.state == "open"
+                )
+                if len(found) >= limit:
+                    return found[:limit]
+            if page.next is None:
+                return found
+            if page.next in cursors:
+                raise Untrusted("the books service returned a cursor that does not advance")
+            cursors.add(page.next)
+            query["cursor"] = page.next
+
+    async def in_case(self, case: int) -> list[ScreeningHit]:
+        """Return the hits of one case.
+
+        Args:
+            case: The case's number.
+
+        Returns:
+            The hits, oldest first.
+
+        Raises:
+            Denied: The token is invalid or does not permit this request.
+            NotFound: The bank has no such case.
+            Unreachable: The books service did not respond.
+        """
+        return _hits_in(await self._call(f"/v1/cases/{case:d}", _Case))
+
+    async def clear(self, hit: ScreeningHit, reason: str) -> None:
+        """Record that a hit is a false positive, so that the party's new payments proceed.
+
+        Amounts that are already blocked stay blocked until they are released on the ledger.
+
+        Args:
+            hit: The hit, from `listed` or `in_case`.
+            reason: Why the party is not the listed one. It is kept in the case's history.
+
+        Raises:
+            NotAccepted: The reason is empty, the case is closed, or the hit is already cleared.
+            Denied: The token is invalid or does not permit this request.
+            DecisionUnknown: The response was lost.
+            Unreachable: The books service could not be reached.
+        """
+        await self._decide(hit, "clear_hit", reason)
+
+    async def confirm(self, hit: ScreeningHit, reason: str) -> None:
+        """Record that a hit is a true match, so that it stops payments for as long as it is listed.
+
+        Args:
+            hit: The hit, from `listed` or `in_case`.
+            reason: Why the party is the listed one. It is kept in the case's history.
+
+        Raises:
+            NotAccepted: The reason is empty, the case is closed, or the hit is already confirmed.
+            Denied: The token is invalid or does not permit this request.
+            DecisionUnknown: The response was lost.
+            Unreachable: The books service could not be reached.
+        """
+        await self._decide(hit, "confirm_hit", reason)
+
+    async def _decide(self, hit: ScreeningHit, action: str, reason: str) -> None:
+        body = msgspec.json.encode({"action": action, "alert": hit.alerts[0], "text": reason})
+        await self._call(f"/v1/cases/{hit.case:d}/history", _Changed, body)
+
+    async def _call(self, path: str, shape: type[T], body: bytes | None = None) -> T:
+        """Return the response of the first instance that gives one. A `body` makes it a POST."""
+        if not self._books.all:
+            raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+        for endpoint in self._books.ordered():
+            try:
+                answer = await self._books.call(
+                    endpoint, "GET" if body is None else "POST", path, body=body, timeout_s=ANSWER_S
+                )
+            except Silent as silent:
+                if body is not None and silent.sent:
+                    raise DecisionUnknown(f"the decision has no response: {silent}") from None
+                continue
+            if answer.status != 200:
+                raise _refusal(answer)
+            try:  # A large case has more brackets than `read_json` accepts.
+                return msgspec.json.decode(answer.body, type=shape)
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+                raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
+        raise Unreachable("the books service did not respond")
+
+
+def _refusal(answer: HttpAnswer) -> WalletError:
+    """Return the error in a response, replacing the default hints that concern payments."""
+    error = problem_of(answer)
+    if isinstance(error, NotFound):
+        return NotFound(error.message, hint="Check the case's number.")
+    if isinstance(error, NotAccepted) and error.reason is RejectReason.BAD_FIELD:
+        return NotAccepted(error.reason, error.detail, hint="Nothing was changed.")
+    return error
+
+
+def _hits_in(case: _Case) -> list[ScreeningHit]:
+    """Group a case's sanctions alerts by hit, omitting erased hits."""
+    groups: dict[tuple[str, HitState], list[_Alert]] = {}
+    for alert in sorted(case.alerts, key=lambda each: (each.raised_ms, each.id)):
+        if alert.hit is not None and alert.hit_state is not None:
+            groups.setdefault((alert.hit, alert.hit_state), []).append(alert)
+    found = []
+    for (id_, state), alerts in groups.items():
+        first, ids = alerts[0], tuple(each.id for each in alerts)
+        decisions = tuple(
+            HitDecision(_DECISIONS[each.kind], each.time_ms, each.author, each.text)
+            for each in case.history
+            if each.kind in _DECISIONS and each.alert in ids
+        )
+        found.append(
+            ScreeningHit(
+                id=id_,
+                case=case.number,
+                state=state,
+                screened_name=first.screened_name,
+                lists=first.title,
+                raised_ms=first.raised_ms,
+                deadline_ms=case.deadline_ms,
+                account=first.account,
+                reasons=first.reasons,
+                facts=first.facts,
+                alerts=ids,
+                decisions=decisions,
+            )
+        )
+    return found
