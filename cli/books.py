@@ -20,9 +20,10 @@ _ERASURE_LOGS_LOST = (
     " with `tallystick people repair --certificate FILE`, and place later legal holds again."
 )
 _SCREENING_RESTORED = (
-    "Warning: decisions on sanctions hits since the backup are missing from the cases. Before you"
-    " start the fraud service, import the current sanctions lists. Then check the blocked amounts"
-    " with `tallystick fraud screening payments`."
+    "Warning: no payment is attested as clear until you import every sanctions list again. First"
+    " add the payees that are newer than the backup, because a missing name cannot be screened."
+    " Decide the later hits again, and check the blocked amounts with"
+    " `tallystick fraud screening payments`."
 )
 
 books_app = typer.Typer(
@@ -220,7 +221,7 @@ def restore(
         with closing(open_vault(settings, config)) as vault:
             done = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
         warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
-        if done.screening.is_screening and not keys_only:
+        if done.screening.is_screening:
             warnings.append(_SCREENING_RESTORED)
         if done.repaired.remaining:
             raise CommandError(
@@ -234,9 +235,10 @@ def restore(
         f"Restored the backup of {created_at}.",
         f"Records deleted again because of later erasures: {done.repaired.records:,}.",
     ]
-    if done.screening.lists or done.screening.hits:
+    if done.screening.lists or done.screening.hits or done.screening.reopened:
         lines.append(
-            f"Kept from the replaced store: newer sanctions lists ({done.screening.lists:,}) and "
+            f"Kept from the replaced store: newer sanctions lists ({done.screening.lists:,}), "
+            f"later hits, which are open again ({done.screening.reopened:,}), and "
             f"later confirmations of cleared hits ({done.screening.hits:,})."
         )
     if done.previous_store is not None:
@@ -252,6 +254,7 @@ def restore(
         "erasure_log_found": done.knew_erasures,
         "sanctions_lists_kept": done.screening.lists,
         "confirmed_hits_kept": done.screening.hits,
+        "hits_reopened": done.screening.reopened,
         "warnings": warnings,
     }
     print_result(as_json, document, *lines)

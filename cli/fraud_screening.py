@@ -94,11 +94,10 @@ def remove(
     as_json: Json = False,
 ) -> None:
     """Take a list out of force. Its hits and their alerts are kept."""
-    from tallystick.services.books.store.screening_lists import end_list
+    from tallystick.services.fraud.screening.list_import import remove_list
 
     async def end(books: "Books", number: int, _: "FraudConfig") -> None:
-        if not await books.database.keep(end_list, number, name.strip().lower(), unix_ms()):
-            raise OperationalError(f"bank {number} has no list named {name!r} in force")
+        await books.database.keep(remove_list, number, name.strip().lower(), unix_ms())
 
     _run(config, bank, as_json, end)
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
@@ -204,7 +203,11 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
 def _next_step_lines(blocked: "BlockedAmount") -> list[str]:
     commands = _commands(blocked)
     if blocked.hits:
-        return [commands.get(blocked.step, "Clear or confirm the hit in its case.")]
+        return [
+            commands.get(
+                blocked.step, "Clear or confirm the hit in its case, or with `tallystick hits`."
+            )
+        ]
     return [
         "No case has this hit, for example after a restore. Review the payee, then run one of:",
         *commands.values(),
@@ -303,8 +306,9 @@ def _document(version: "ListVersion") -> dict[str, object]:
 
 def _line(version: "ListVersion") -> str:
     dates = [f"published {version.published}"] if version.published else []
+    dates += ["restored from a backup"] * (version.checked_ms == 0)
     for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):
-        if time_ms is not None:
+        if time_ms:
             dates.append(
                 f"{label} {datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%d %H:%M} UTC"
             )

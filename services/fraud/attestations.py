@@ -4,7 +4,8 @@ the payment.
 An attestation names the payment by its digest, so it is not valid for any other payment. It holds
 a score, or from protocol level 4 an assessment: the score, whether screening found a hit, and
 whether a monitoring rule holds the payment. It never holds a name, a list entry or a rule. Repeated
-requests for a payment return the same bytes until the attestation expires.
+requests for a payment return the same bytes until the attestation expires, unless its screening
+result has changed.
 """
 
 from hashlib import sha256
@@ -51,6 +52,7 @@ class _CachedAttestation(Struct, gc=False):
     raw: bytes
     until_ms: int
     scored: ScoredPayment | None
+    assessed: PaymentResults | None
 
 
 class ScoreAttester:
@@ -78,6 +80,23 @@ class ScoreAttester:
         # An expiry far in the future came from a node with a wrong clock, and the ledger would
         # reject it.
         return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
+
+    def rescreened(
+        self, payer: bytes, payment: TxDigest, screened: ScreeningResult | None, now_ms: int
+    ) -> bytes | None:
+        """Return the cached attestation like `said`, with a new screening result unless it has a
+        hit. Its score and monitoring result stay the same.
+
+        The ledger keeps the first attestation that reaches it, so this matters only if the earlier
+        one was never ordered.
+        """
+        raw = self.said(payer, payment, now_ms)
+        found = self._said.get((payer, id_end(payment)))
+        if raw is None or found is None or (earlier := found.assessed) is None:
+            return raw
+        if earlier.screened == screened or (earlier.screened and earlier.screened.is_hit):
+            return raw
+        return self.attest_assessment(earlier._replace(screened=screened), now_ms)
 
     def signed(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Return the fraud score that was signed for a payment before it reached the ledger, or
@@ -111,7 +130,7 @@ class ScoreAttester:
         if screened is not None:
             basis = sha256(basis + screened.lists).digest()
         draft = self._draft(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
-        return self._sign(results.payer, draft, scored)
+        return self._sign(results.payer, draft, scored, results)
 
     def _draft(
         self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int
@@ -127,8 +146,14 @@ class ScoreAttester:
             valid_for_ms=self.lasts_ms,
         )
 
-    def _sign(self, payer: bytes, draft: Attest, scored: ScoredPayment | None) -> bytes:
+    def _sign(
+        self,
+        payer: bytes,
+        draft: Attest,
+        scored: ScoredPayment | None,
+        assessed: PaymentResults | None = None,
+    ) -> bytes:
         raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
-        cached = _CachedAttestation(TxDigest(draft.id), raw, draft.valid_until_ms, scored)
+        cached = _CachedAttestation(TxDigest(draft.id), raw, draft.valid_until_ms, scored, assessed)
         self._said.put((payer, id_end(draft.id)), cached)
         return raw

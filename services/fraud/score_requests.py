@@ -124,20 +124,17 @@ class ScoreRequestHandler:
         now_ms: int,
         ends_s: float,
     ) -> Mapping[bytes, ScreeningResult]:
-        """Screen the payments that have no attestation yet."""
+        """Screen the payments, including those with a cached attestation that may be outdated."""
         if self._screener is None:
             return {}
         now_ms, new = self._ledger_time_ms(now_ms), []
         for digest, each in payments.items():
-            if self._statements.said(each.account, digest, now_ms) is None:
-                legs, bank = _own_legs(each), known[each.account].bank
-                asset, others = legs[0].asset, tuple(_accounts(each, True) - {each.account})
-                amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
-                new.append(
-                    PaymentToScreen(
-                        digest, bank, each.account, each.id, others, asset, amount_minor
-                    )
-                )
+            legs, bank = _own_legs(each), known[each.account].bank
+            asset, others = legs[0].asset, tuple(_accounts(each, True) - {each.account})
+            amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
+            new.append(
+                PaymentToScreen(digest, bank, each.account, each.id, others, asset, amount_minor)
+            )
         return await self._screener.screen(new, now_ms, ends_s)
 
     def _attest(
@@ -158,7 +155,10 @@ class ScoreRequestHandler:
         held: set[TxDigest] = set()
         compared: list[tuple[ObservedPayment, Features]] = []
         for digest, each in payments.items():
-            if (said := self._statements.said(each.account, digest, now_ms)) is not None:
+            result = None if screened is None else screened.get(digest)
+            if (
+                said := self._statements.rescreened(each.account, digest, result, now_ms)
+            ) is not None:
                 found.append(said)
                 continue
             for leg in _own_legs(each):

@@ -3,7 +3,7 @@ after the backup is erased again.
 
 1. Verify the backup, and check that no service is running.
 2. Merge the backup's keys into the key database, and log every known erasure there.
-3. Replace the books database (the store), keeping newer sanctions lists (`screening_state`).
+3. Replace the books database (the store), keeping newer lists and hits (`screening_state`).
 4. Repair: carry out the logged erasures in the restored store, and rebuild its search tokens.
 
 Each step can be repeated. After a crash before the end of step 4, the books service refuses to
@@ -86,7 +86,9 @@ async def restore(
     books = Books(open_database(url), genesis, vault=vault)
     try:
         await key_reconciliation.prepare(books)
-        kept = await books.database.keep(keep_screening, replaced)
+        kept = KeptScreening()
+        if not source.keys_only:
+            kept = await books.database.keep(keep_screening, vault, replaced)
         repaired = await key_reconciliation.repair(books, kinds, wait_s=0)
         return Restored(repaired, previous, knew, kept)
     finally:

@@ -31,6 +31,11 @@ class ListVersion(NamedTuple):
     checked_ms: int
     ended_ms: int | None = None
 
+    @property
+    def needs_import(self) -> bool:
+        """Whether the list was restored from a backup, and has not been imported since."""
+        return self.ended_ms is None and self.checked_ms == 0
+
 
 class Progress(NamedTuple):
     """A row of `screening_tables.PROGRESS`."""
@@ -89,6 +94,11 @@ def end_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
     """Take a list out of force. Return whether it was in force."""
     current = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
     return bool(connection.execute(current.values(ended_ms=now_ms, content=None)).rowcount)
+
+
+def require_imports(connection: Connection) -> None:
+    """Mark every list in force as possibly outdated, until its next import."""
+    connection.execute(update(LISTS).filter_by(ended_ms=None).values(checked_ms=0))
 
 
 def report_progress(connection: Connection, progress: Progress) -> None:

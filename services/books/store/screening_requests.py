@@ -72,10 +72,17 @@ def requests_with_keys(
 
 
 def unscreened_requests(
-    connection: Connection, vault: Vault, banks: Collection[int], limit: int
+    connection: Connection,
+    vault: Vault,
+    banks: Collection[int],
+    incoming_banks: Collection[int],
+    limit: int,
 ) -> list[ScreeningRequest]:
-    """Return requests of these banks that await screening, outgoing payments first."""
+    """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
+    are included only for `incoming_banks`.
+    """
     statement = select(REQUESTS).filter_by(is_screened=False).where(REQUESTS.c.bank.in_(banks))
+    statement = statement.where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(incoming_banks))
     return _read(connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit))
 
 

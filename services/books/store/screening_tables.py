@@ -29,8 +29,8 @@ LISTS: Final = Table(
 )
 """Every version of each bank's lists.
 
-`checked_ms` is the latest import that had this content. Only the version in force has `content`
-and no `ended_ms`.
+`checked_ms` is the latest import that had this content, or 0 after a restore. Only the version in
+force has `content` and no `ended_ms`.
 """
 
 HITS: Final = Table(

@@ -32,6 +32,11 @@ class BankStatus(NamedTuple):
         """Return why the directory is not known to be screened against the lists, or ""."""
         if not self.lists:
             return "No list is in force. Import one with `tallystick fraud screening import`."
+        if restored := [each.name for each in self.lists if each.needs_import]:
+            return (
+                "The database was restored from a backup. No payment is attested as clear until "
+                f"you import these lists again: {', '.join(restored)}."
+            )
         if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
             return "The fraud service is not screening. Start it with `tallystick fraud run`."
         if self.progress.lists != digest_of(self.lists):

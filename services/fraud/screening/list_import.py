@@ -1,4 +1,7 @@
-"""Reads a published list and puts it in force for a bank, in one transaction."""
+"""Reads a published list and puts it in force for a bank, in one transaction.
+
+Every change of a bank's lists is recorded in its access log.
+"""
 
 import re
 from collections.abc import Callable, Mapping
@@ -8,7 +11,18 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.store.screening_lists import ListVersion, list_versions, put_list
+from tallystick.services.books.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    AccessAction,
+    append_access,
+)
+from tallystick.services.books.store.screening_lists import (
+    ListVersion,
+    end_list,
+    list_versions,
+    put_list,
+)
 from tallystick.services.books.store.screening_tables import LIST_NAME_MAX
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
@@ -62,7 +76,26 @@ def import_list(
     current = next((each for each in list_versions(connection, bank) if each.name == name), None)
     if current is not None and not force and (problem := _regression(current, new)):
         raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
-    return put_list(connection, new, content), current is None or current.digest != digest
+    stored, is_new = put_list(connection, new, content), current is None or current.digest != digest
+    if is_new:
+        _log_change(connection, bank, now_ms, f"{name}: version {stored.version} imported", digest)
+    return stored, is_new
+
+
+def remove_list(connection: Connection, bank: int, name: str, now_ms: int) -> None:
+    """Take a list out of force. Raise `OperationalError` if the bank has no such list."""
+    if not end_list(connection, bank, name, now_ms):
+        raise OperationalError(f"bank {bank} has no list named {name!r} in force")
+    _log_change(connection, bank, now_ms, f"{name}: removed")
+
+
+def _log_change(
+    connection: Connection, bank: int, now_ms: int, change: str, digest: bytes = b""
+) -> None:
+    subject = f"sanctions list {change}"
+    append_access(
+        connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject, digest)
+    )
 
 
 def _regression(current: ListVersion, new: ListVersion) -> str:

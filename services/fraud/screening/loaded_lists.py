@@ -33,6 +33,12 @@ class LoadedLists:
         )
         """Keyed by a hash, so that the process does not retain the names of erased people."""
 
+    def is_current(self, in_force: Sequence[ListVersion]) -> bool:
+        """Return whether these are the bank's lists in force, and none may be outdated. Otherwise
+        a name without a match may still be listed.
+        """
+        return self.digest == digest_of(in_force) and not any(it.needs_import for it in in_force)
+
     def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers or name, best first."""
         key = self._key(party.name)

@@ -20,6 +20,7 @@ from tallystick.services.books.store.screening_hits import ScreenedParty
 from tallystick.services.books.store.screening_lists import (
     REPORT_INTERVAL_MS,
     Progress,
+    list_versions,
     report_progress,
 )
 from tallystick.services.fraud.screening import bank_parties
@@ -76,9 +77,20 @@ class BackgroundScreening:
         if not (lists := dict(self._screener.lists)):
             return False
         database, findings = self._books.database, []
-        waiting = await database.read(
-            screening_requests.unscreened_requests, self._vault, list(lists), PAGE
-        )
+
+        def read(connection: Connection) -> list[screening_requests.ScreeningRequest]:
+            # An incoming payment is screened only here, so it must wait for the current lists.
+            versions = list_versions(connection)
+            current = [
+                bank
+                for bank, loaded in lists.items()
+                if loaded.is_current([each for each in versions if each.bank == bank])
+            ]
+            return screening_requests.unscreened_requests(
+                connection, self._vault, list(lists), current, PAGE
+            )
+
+        waiting = await database.read(read)
         for each in waiting:
             findings += [
                 found._replace(account=each.account, incoming_position=each.position)

@@ -1,7 +1,7 @@
 """Screens payments before they are ordered.
 
-Names and decisions are read from the database for every request, so a new payee or a cleared hit
-applies to the next payment. Only the result of matching a name is cached.
+Names, decisions and the versions of the lists are read from the database for every request, so a
+new payee, a cleared hit or an import applies to the next payment. Only matching is cached.
 """
 
 import asyncio
@@ -14,8 +14,8 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.screening_hits import BlockedPayment
+from tallystick.services.books.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.store.screening_hits import BlockedPayment, ScreenedParty
 from tallystick.services.books.store.screening_lists import ListVersion, digest_of, list_versions
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, parties_of_payments
 from tallystick.services.fraud.screening.hit_alerts import Finding, is_cleared, record_findings
@@ -50,7 +50,9 @@ class Screener:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def reload(self) -> None:
-        """Load the lists that have changed. A bank whose lists fail to load keeps its old ones."""
+        """Load the lists that have changed. A bank whose lists fail to load keeps its old ones,
+        which still find hits but clear no payment.
+        """
         self.status.lists = await self.books.database.read(list_versions)
         by_bank: dict[int, list[ListVersion]] = defaultdict(list)
         for each in self.status.lists:
@@ -58,6 +60,8 @@ class Screener:
         self.lists = {bank: each for bank, each in self.lists.items() if bank in by_bank}
         errors = []
         for bank, versions in by_bank.items():
+            if restored := [each.name for each in versions if each.needs_import]:
+                errors.append(f"bank {bank}: import {', '.join(restored)} again after the restore")
             digest = digest_of(versions)
             if bank in self.lists and self.lists[bank].digest == digest:
                 continue
@@ -77,7 +81,8 @@ class Screener:
         """Return the result for each payment by its digest.
 
         A payment has no result if its bank has no list, if the database fails, or if the monotonic
-        clock passes `deadline_s` first. It is never reported as clear without being screened.
+        clock passes `deadline_s` first. It is reported as clear only if it was screened against the
+        lists that are in force now.
         """
         results: dict[bytes, ScreeningResult] = {}
         for bank in {each.bank for each in payments} & self.lists.keys():
@@ -132,7 +137,12 @@ class Screener:
     ) -> dict[bytes, ScreeningResult]:
         if (lists := self.lists.get(bank)) is None:
             return {}
-        parties = await self.books.ask(parties_of_payments, self.vault, bank, payments)
+
+        def read(look: ReadSnapshot) -> tuple[list[list[ScreenedParty]], list[ListVersion]]:
+            parties = parties_of_payments(look, self.vault, bank, payments)
+            return parties, list_versions(look.connection, bank)
+
+        parties, in_force = await self.books.ask(read)
         findings: list[Finding] = []
         screened = []
         for each, own in zip(payments, parties, strict=True):
@@ -154,6 +164,8 @@ class Screener:
             self._unrecorded += [(each, now_ms) for each in findings]
         else:
             screened = [each for each in screened if each not in stopped]
+        if not lists.is_current(in_force):
+            screened = [each for each in screened if each in stopped]
         return {each: ScreeningResult(each in stopped, lists.digest) for each in screened}
 
     def _uncleared(self, connection: Connection, findings: list[Finding]) -> list[Finding]:

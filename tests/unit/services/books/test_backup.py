@@ -18,6 +18,7 @@ from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.postgres_store import client_settings
 from tallystick.services.books.backup.restoration import Source
 from tallystick.services.books.backup.stores import store_at
+from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.database import open_database
 from tallystick.services.books.erasure import erase, subject_data
 from tallystick.services.books.read_snapshot import Books
@@ -28,6 +29,7 @@ from tallystick.services.books.store import (
     screening_lists,
 )
 from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import account_mark, name_mark
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
@@ -339,7 +341,7 @@ async def test_a_restore_keeps_newer_sanctions_lists_and_later_confirmations(sit
         backup = await asyncio.to_thread(site.back_up)
         await books.database.keep(later)
     for _ in range(2):  # a restore can be repeated
-        assert (await site.restore(backup)).screening == (2, 1, True)
+        assert (await site.restore(backup)).screening == (2, 1, True, 0)
     async with site.running() as books:
         assert await books.database.read(screened, books.keys) == (
             {"eu": b"content 6", "un": b"content 5"},
@@ -348,4 +350,43 @@ async def test_a_restore_keeps_newer_sanctions_lists_and_later_confirmations(sit
         await books.database.keep(publish, "un", 8)
         newest = await asyncio.to_thread(site.back_up)
         await books.database.keep(publish, "un", 2)
-    assert (await site.restore(newest)).screening == (0, 0, True)
+    assert (await site.restore(newest)).screening == (0, 0, True, 0)
+
+
+@pytest.mark.parametrize(
+    ("url", "is_lost"),
+    [("sqlite", False), ("postgresql", False), ("sqlite", True)],
+    indirect=["url"],
+)
+async def test_a_restore_reopens_later_hits_and_trusts_no_list(site, server, is_lost):
+    account = site.max.account
+    version = screening_lists.ListVersion(BANK.bank, "un", 0, b"digest", 1, 1, "", 1, 1)
+    party = screening_hits.ScreenedParty("Oskel Varnik", "customer", account=account)
+    match = screening_hits.ListMatch("un", "7", b"entry", "VARNIK, Oskel", 100, (), ())
+    payment = screening_hits.BlockedPayment(bytes(32), account, bytes(32), "USD", 500, 2)
+
+    def later(store, vault):
+        record_findings(store, vault, [Finding(BANK.bank, party, (match,), account, payment)], 2)
+        (hit,) = screening_hits.uncleared_hits(store, vault, BANK.bank)
+        screening_hits.confirm_hit(store, BANK.bank, hit.id.hex(), 3)
+
+    def screened(store, vault):
+        hits = screening_hits.uncleared_hits(store, vault, BANK.bank, [account])
+        return [(it.state, screening_hits.blocked_payments(store, it.id)) for it in hits]
+
+    async with site.running() as books:
+        await books.database.keep(screening_lists.put_list, version, b"content")
+        backup = await asyncio.to_thread(site.back_up)
+        await books.database.keep(later, books.keys)
+        assert await file_alerts(books, 2) == 1
+    if is_lost:
+        site.lose_store(server)
+    for _ in range(2):
+        assert (await site.restore(backup)).screening.reopened == (not is_lost)
+    async with site.running() as books:
+        kept = await books.database.read(screened, books.keys)
+        assert kept == ([] if is_lost else [("open", [payment])])
+        assert await file_alerts(books, 4) == len(kept)
+        (restored,) = await books.database.read(screening_lists.list_versions)
+        assert restored.needs_import
+        assert not (await books.database.keep(screening_lists.put_list, version, b"")).needs_import

@@ -161,6 +161,17 @@ async def test_a_bank_can_release_a_hit_on_its_root_account(it):
     ].status == Status.SETTLED
 
 
+async def test_a_repeated_request_does_not_get_the_result_of_an_earlier_list(it):
+    await it.bank.name(it.other, "Marta Quill")
+    raw = it.town.pays(it.payer, it.other, 1_00)
+    (unordered,) = await it.handler.scores([raw], it.town.now_ms, assess=True)
+    first = Assessment.of(TRANSACTION.decode(unordered).value)
+    assert first.screening_hit is False
+    await it.bank.publish(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
+    second, outcome = await it.submit(raw)
+    assert (second, outcome.status) == (first._replace(screening_hit=True), Status.REJECTED)
+
+
 async def test_a_monitoring_rule_holds_a_payment(it):
     rules = parsed(rule_file("amount > 10", fields='asset = "USD"\naction = "hold"', bank=ALDER))
     it.monitor.active = {ALDER: rules}

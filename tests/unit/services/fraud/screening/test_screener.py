@@ -14,10 +14,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import open_database
 from tallystick.services.books.erasure import delete_records, erase
 from tallystick.services.books.store import screening_hits
+from tallystick.services.books.store.case_tables import ACCESS_LOG
+from tallystick.services.books.store.screening_lists import require_imports
 from tallystick.services.books.store.screening_requests import incoming_key, outgoing_key
 from tallystick.services.books.store.screening_tables import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.fraud.screening import rescreening
-from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.fraud.screening.administration import bank_status
+from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
+from tallystick.services.fraud.screening.list_import import import_list, remove_list
 from tallystick.services.iso.data_subjects import data_subjects_of
 from tallystick.services.iso.named_parties import parties_in
 from tallystick.services.iso.screening import MessageScreening, MessageToScreen
@@ -175,8 +179,45 @@ async def test_a_corrupt_list_does_not_replace_the_loaded_one(bank, people):
     await bank.screener.reload()
     assert "corrupt" in bank.screener.status.errors["loading lists"]
     assert await bank.is_hit(people.own, people.payee)
+    assert await bank.is_hit(people.own, people.twin) is None
     await bank.publish(VARNIK)
     assert bank.screener.status.errors == {}
+
+
+@pytest.mark.parametrize("cause", ["not loaded yet", "restored"])
+async def test_an_outdated_list_finds_hits_but_clears_nothing(bank, people, cause):
+    await bank.name(people.payee, "Oskel Varnik")
+    await bank.name(people.twin, "Brineholm Bank")
+    await bank.publish(VARNIK)
+    assert await bank.is_hit(people.own, people.twin) is False
+    if cause == "restored":
+        await bank.database.keep(require_imports)
+        bank.restart()
+        await bank.screener.reload()
+        assert "import test again" in bank.screener.status.errors["loading lists"]
+        assert "restored" in (await bank.database.read(bank_status, ALDER)).problem(0)
+    else:
+        await bank.database.keep(import_list, ALDER, "test", SanctionsList((VARNIK, OTHER)), 1)
+    assert await bank.is_hit(people.own, people.payee)
+    assert await bank.is_hit(people.own, people.twin) is None
+    await send(bank, people, document().replace("Müller &amp; Söhne", "Brineholm Bank"), position=5)
+    await bank.settle()
+    await bank.publish(VARNIK, OTHER)
+    await bank.settle()
+    assert 5 in [row.position for row, _ in await bank.alerts()]
+    assert await bank.is_hit(people.own, people.twin)
+    assert await bank.is_hit(people.own, people.birch) is False
+    assert bank.screener.status.errors == {}
+
+
+async def test_the_access_log_records_each_change_of_a_list(bank):
+    for entries in ((VARNIK,), (VARNIK,), (VARNIK, OTHER)):
+        await bank.publish(*entries)
+    await bank.database.keep(remove_list, ALDER, "test", 2)
+    assert [(row.institution, row.subject) for row in await rows(bank, ACCESS_LOG)] == [
+        (ALDER, f"sanctions list test: {change}")
+        for change in ("version 1 imported", "version 2 imported", "removed")
+    ]
 
 
 async def test_a_database_failure_never_clears_a_payment_or_loses_a_hit(bank, people, monkeypatch):
